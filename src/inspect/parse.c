@@ -476,7 +476,7 @@ static bool token(parser *c, hki_step *s)
 static bool step(parser *c)
 {
     hki_plan *p = c->p;
-    hki_step s = {.src = p->nsrcs, .to = p->npeers};
+    hki_step s = {.stage = p->stage, .src = p->nsrcs, .to = p->npeers};
     bool ok;
     if (take(c, "send")) {
         s.kind = HKI_STEP_SEND;
@@ -498,6 +498,17 @@ static bool step(parser *c)
     return true;
 }
 
+/* "stage 2": of the steps that follow (plan/pipeline.h). */
+static bool stage(parser *c)
+{
+    uint32_t n;
+    if (!c->p->call.layout) return bad(c, "a plan with stages needs hosts");
+    if (!number32(c, "the stage", UINT16_MAX, &n) || !end_of_line(c)) return false;
+    if (n <= c->p->stage) return bad(c, "stage %u cannot follow stage %u", n, c->p->stage);
+    c->p->stage = (uint16_t)n;
+    return true;
+}
+
 /* "in 4 blocks ..." tells blocks, "in ..." otherwise begins a step; a number before a step is for
  * the reader. */
 static bool line(parser *c)
@@ -506,6 +517,7 @@ static bool line(parser *c)
     uint64_t ignored;
     const char *start = c->at;
     if (take_keyword(c, "chunks")) return chunks(c);
+    if (take_keyword(c, "stage")) return stage(c);
     if (buffer(c, &buf) && digit_next(c)) return blocks(c, buf);
     c->at = start;
     if (digit_next(c) && !number(c, "the step's number", UINT32_MAX, &ignored)) return false;

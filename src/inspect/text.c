@@ -181,10 +181,14 @@ size_t hki_plan_print_chunks(const hki_plan *p, size_t width, uint32_t depth, ch
                    depth);
     for (int b = 0; b < HKI_BUFS; b++)
         put_blocks(&w, p, b);
+    uint32_t stage = 0;
     for (uint32_t i = 0; i < p->nsteps; i++) {
+        if (p->steps[i].stage != stage) hki_append(&w, "stage %u\n", p->steps[i].stage);
+        stage = p->steps[i].stage;
         hki_append(&w, "%3u  ", i);
         put_step(&w, p, &p->steps[i]);
     }
+    if (p->stage != stage) hki_append(&w, "stage %u\n", p->stage);
     return w.len;
 }
 
@@ -227,6 +231,7 @@ static bool same_step(const hki_plan *a, const hki_step *x, const hki_plan *b, c
     const bool token = x->kind == HKI_STEP_POST || x->kind == HKI_STEP_AWAIT;
     if (x->kind != y->kind || x->scale != y->scale || x->nsrc != y->nsrc || x->nto != y->nto)
         return false;
+    if (x->stage != y->stage) return false;
     if (token ? x->token != y->token : !hki_slice_equal(x->slice, y->slice)) return false;
     if ((x->kind == HKI_STEP_RECV || x->kind == HKI_STEP_AWAIT) && x->peer != y->peer) return false;
     for (uint32_t k = 0; k < x->nsrc; k++)
@@ -242,7 +247,7 @@ bool hki_plan_equal(const hki_plan *a, const hki_plan *b)
         strcmp(a->algorithm, b->algorithm))
         return false;
     if (a->span != b->span || a->inline_slots != b->inline_slots || a->tokens != b->tokens ||
-        a->longest != b->longest)
+        a->longest != b->longest || a->stage != b->stage)
         return false;
     for (int buf = 0; buf < HKI_BUFS; buf++)
         if (!same_blocks(a, b, buf)) return false;
