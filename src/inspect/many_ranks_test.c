@@ -190,9 +190,9 @@ static void the_simulator_agrees_with_the_predictor(void **state)
         hk_tool_simulation result;
         hk_tool_traffic simulated;
         if (flat) c.algorithm = "direct";
-        assert_int_equal(hk_tool_simulate_locality(&c, &cluster, &(hk_tool_locality){32, 8},
-                                                   &result, &simulated, error),
-                         HK_OK);
+        const hk_tool_locality groups = {.ranks_per_numa = 32, .ranks_per_l3 = 8};
+        assert_int_equal(
+            hk_tool_simulate_locality(&c, &cluster, &groups, &result, &simulated, error), HK_OK);
         const hk_tool_traffic counted = traffic_of(c);
         assert_near(simulated.numa, counted.numa);
         assert_near(simulated.l3, counted.l3);

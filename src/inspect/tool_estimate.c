@@ -10,8 +10,8 @@ static hki_rates keep_term(hki_rates v, hk_tool_term term)
     if (term != HK_TERM_LATENCY) v.near.latency_ns = 0;
     if (term != HK_TERM_MESSAGE) v.near.message_ns = v.far.message_ns = 0;
     if (term != HK_TERM_COPY) v.near.copy_ps = v.far.copy_ps = 0;
-    if (term != HK_TERM_REMOTE_LATENCY) v.far.latency_ns = 0;
-    if (term != HK_TERM_LINK) v.link_ps = 0;
+    if (term != HK_TERM_REMOTE_LATENCY) v.far.latency_ns = v.uplink.latency_ns = 0;
+    if (term != HK_TERM_LINK) v.link_ps = v.uplink.byte_ps = 0;
     if (term != HK_TERM_REDUCE) v.reduce_ps = 0;
     for (hki_level i = 0; i < HKI_LEVELS; i++) {
         if (term != HK_TERM_LATENCY) v.level[i].latency_ns = 0;
@@ -80,7 +80,7 @@ HK_API double hk_tool_plans_estimate(const hk_tool_plans *plans, const hk_tool_r
     double us = -1;
     if (lengths) {
         hki_call *call = &copies[0].call;
-        const hki_rates all = hki_tool_rates(rates), kept = keep_term(all, term);
+        const hki_rates all = hki_tool_rates(rates, &plans->uplinks), kept = keep_term(all, term);
         const size_t message_bytes = hki_tool_message_bytes(call, &all);
         hki_layout layout;
         hki_prediction result;

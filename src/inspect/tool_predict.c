@@ -53,15 +53,24 @@ static hki_where where_of(const hki_layout *l, uint32_t ranks, int cpus)
     return hki_where_of(l && l->hosts > 1, cpus > 0 && most > (uint32_t)cpus);
 }
 
-hki_rates hki_tool_rates(const hk_tool_rates *rates)
+void hk_tool_plans_set_uplinks(hk_tool_plans *plans, const hk_tool_uplinks *uplinks)
 {
+    plans->uplinks = *uplinks;
+}
+
+hki_rates hki_tool_rates(const hk_tool_rates *rates, const hk_tool_uplinks *uplinks)
+{
+    const hki_interconnect uplink = {
+        ns_of(uplinks->latency_us - rates->far.latency_us),
+        ps_of(uplinks->gb_per_s > 0 ? uplinks->gb_per_s : rates->link_gb_per_s)};
     return (hki_rates){.near = path_of(&rates->near),
                        .far = path_of(&rates->far),
                        .reduce_ps = ps_of(rates->reduce_gb_per_s),
                        .cpus = rates->cpus > 0 ? (uint32_t)rates->cpus : 0,
                        .one_machine = rates->one_machine != 0,
                        .link_ps = ps_of(rates->link_gb_per_s),
-                       .level = HKI_INTERCONNECTS_USUAL};
+                       .level = HKI_INTERCONNECTS_USUAL,
+                       .uplink = uplink};
 }
 
 size_t hki_tool_message_bytes(const hki_call *call, const hki_rates *v)
@@ -74,9 +83,9 @@ size_t hki_tool_message_bytes(const hki_call *call, const hki_rates *v)
 HK_API int hk_tool_plans_predict(hk_tool_plans *t, const hk_tool_rates *rates,
                                  hk_tool_prediction *prediction)
 {
-    static const char *const limits[] = {"CPU", "link, sending", "link, receiving", "NUMA node",
-                                         "L3 group"};
-    const hki_rates v = hki_tool_rates(rates);
+    static const char *const limits[] = {"CPU",  "link, sending", "link, receiving",
+                                         "site", "NUMA node",     "L3 group"};
+    const hki_rates v = hki_tool_rates(rates, &t->uplinks);
     hki_prediction p;
     if (!hki_predict(t->at, t->ranks, hki_tool_message_bytes(&t->at[0]->call, &v), &v, &p))
         return 0;

@@ -12,7 +12,8 @@ enum {
 #define TAKEN_LAST 16384
 
 /* A step of a chunk that can begin, named by chunk * nodes + node; or a message that comes to a
- * host, named by steps + chunk * nmsgs + message. */
+ * host, named by steps + chunk * nmsgs + message; or one that comes to an uplink, named likewise
+ * after those. */
 typedef struct moment {
     uint64_t at; /* picoseconds */
     uint32_t what;
@@ -34,6 +35,7 @@ typedef struct play {
     struct group_link {
         uint64_t free, busy;
     } * group_links[HKI_LEVELS]; /* out of each group, and into it; NULL: no such level */
+    struct group_link *uplinks;  /* likewise of each site */
     uint32_t cpus;
     uint64_t ended[PIPELINED_CHUNKS];
 } play;
@@ -177,10 +179,10 @@ static uint64_t bytes_of(const play *p, const hki_plan *plan, hki_slice s, uint3
     return n * hk_dtype_size(plan->call.dtype);
 }
 
-/* What such a message has on its way to another host. */
-static uint64_t wire_bytes(const hki_call *c, uint64_t bytes)
+/* What such a message has on its way to or from a peer on another host. */
+static uint64_t wire_bytes(const hki_call *c, uint32_t peer, uint64_t bytes)
 {
-    return c->codec ? c->codec->bytes(bytes / hk_dtype_size(c->dtype)) : bytes;
+    return hki_call_encodes(c, peer) ? c->codec->bytes(bytes / hk_dtype_size(c->dtype)) : bytes;
 }
 
 static uint32_t host_of(const play *p, uint32_t rank)
@@ -202,16 +204,19 @@ static uint64_t work(const play *p, uint32_t node, uint64_t bytes)
     const hki_rates *v = p->rates;
     const uint32_t here = host_of(p, g->rank_of[node]);
     const hki_call *call = &g->plans[g->rank_of[node]]->call;
-    const uint64_t wire = wire_bytes(call, bytes), code_ps = call->codec ? bytes * v->code_ps : 0;
+    const uint64_t code_ps = call->codec ? bytes * v->code_ps : 0;
     uint64_t ps = 0;
     for (uint32_t k = g->read_at[node]; k < g->read_at[node + 1]; k++) {
-        const bool far = host_of(p, g->rank_of[g->msgs[g->reads[k]].from]) != here;
+        const uint32_t peer = g->rank_of[g->msgs[g->reads[k]].from];
+        const bool far = host_of(p, peer) != here;
+        const uint64_t wire = wire_bytes(call, peer, bytes);
         const hki_path *path = far ? &v->far : &v->near;
         /* A reduction reads what is near where it lies. */
         const uint64_t copied = far                          ? hki_min(wire, TAKEN_LAST)
                                 : s->kind == HKI_STEP_REDUCE ? 0
                                                              : bytes;
-        ps += path->message_ns * UINT64_C(1000) + copied * path->copy_ps + (far ? code_ps : 0);
+        ps += path->message_ns * UINT64_C(1000) + copied * path->copy_ps;
+        if (far && hki_call_encodes(call, peer)) ps += code_ps;
     }
     if (s->kind == HKI_STEP_REDUCE) ps += bytes * s->nsrc * v->reduce_ps;
     if (s->kind == HKI_STEP_COPY) ps += bytes * v->near.copy_ps;
@@ -219,6 +224,7 @@ static uint64_t work(const play *p, uint32_t node, uint64_t bytes)
     if (hki_step_encodes(g->plans[g->rank_of[node]], s)) ps += code_ps;
     for (uint32_t m = g->sent_at[node]; m < g->sent_at[node + 1]; m++) {
         const bool far = host_of(p, g->msgs[m].dst) != here;
+        const uint64_t wire = wire_bytes(call, g->msgs[m].dst, bytes);
         const hki_path *path = far ? &v->far : &v->near;
         if (far || !wrote)
             ps += path->message_ns * UINT64_C(1000) + (far ? wire : bytes) * path->copy_ps;
@@ -231,7 +237,7 @@ static uint64_t work(const play *p, uint32_t node, uint64_t bytes)
 static uint64_t travels(const play *p, const hki_message *m, uint32_t chunk)
 {
     const hki_plan *plan = p->graph.plans[p->graph.rank_of[m->from]];
-    return wire_bytes(&plan->call,
+    return wire_bytes(&plan->call, m->dst,
                       bytes_of(p, plan, hki_graph_step(&p->graph, m->from)->slice, chunk));
 }
 
@@ -255,7 +261,31 @@ static void leave(play *p, uint32_t chunk, uint32_t k, uint64_t sent)
                    leaves = hki_max(sent - hki_min(bytes * v->far.copy_ps, sent), p->out[from]);
     p->out[from] = leaves + ps;
     p->link_busy[2 * from] += ps;
+    if (hki_layout_separates_sites(p->layout, p->graph.rank_of[m->from], m->dst))
+        chunk += p->chunks;
     push(p, leaves + v->far.latency_ns * UINT64_C(1000), p->steps + chunk * p->graph.nmsgs + k);
+}
+
+/* Returns when a message that takes `ps` has passed the link. */
+static uint64_t occupy(struct group_link *link, uint64_t at, uint64_t ps)
+{
+    link->busy += ps;
+    link->free = hki_max(link->free, at) + ps;
+    return link->free;
+}
+
+/* The receiver's link takes the message so that it ends there when it has passed both uplinks. */
+static void cross_sites(play *p, uint32_t chunk, uint32_t k, uint64_t at)
+{
+    const hki_message *m = &p->graph.msgs[k];
+    const uint32_t *site = p->layout->sites->host, from = host_of(p, p->graph.rank_of[m->from]),
+                   to = host_of(p, m->dst);
+    const uint64_t bytes = travels(p, m, chunk), ps = bytes * p->rates->uplink.byte_ps,
+                   out = occupy(&p->uplinks[2 * (size_t)site[from]], at, ps),
+                   in = occupy(&p->uplinks[2 * (size_t)site[to] + 1], at, ps),
+                   begins = hki_max(out, in) - hki_min(ps, bytes * link_ps(p, to));
+    push(p, begins + p->rates->uplink.latency_ns * UINT64_C(1000),
+         p->steps + chunk * p->graph.nmsgs + k);
 }
 
 /* Returns when a message within a host has passed the links of the groups at both ends. */
@@ -272,9 +302,7 @@ static uint64_t cross_groups(play *p, const hki_message *m, uint32_t chunk, uint
         latency_ns += p->rates->level[i].latency_ns;
         for (uint32_t end = 0; p->group_links[i] && end < 2; end++) {
             struct group_link *link = &p->group_links[i][2 * l->host[ends[end]] + end];
-            link->free = hki_max(link->free, at) + ps;
-            link->busy += ps;
-            passed = hki_max(passed, link->free);
+            passed = hki_max(passed, occupy(link, at, ps));
         }
     }
     return passed + latency_ns * 1000;
@@ -285,6 +313,7 @@ static void arrive(play *p, moment it)
 {
     const uint32_t chunk = (it.what - p->steps) / p->graph.nmsgs,
                    k = (it.what - p->steps) % p->graph.nmsgs;
+    if (chunk >= p->chunks) return cross_sites(p, chunk - p->chunks, k, it.at);
     const hki_message *m = &p->graph.msgs[k];
     const uint32_t from = host_of(p, p->graph.rank_of[m->from]), to = host_of(p, m->dst);
     if (from == to) {
@@ -351,6 +380,12 @@ static uint64_t find_limit(const play *p, uint32_t hosts, uint64_t end, hki_pred
                 result->limit = HKI_LIMIT_LEVEL + i;
                 result->which = k / 2;
             }
+    for (uint32_t k = 0; p->uplinks && k < 2 * p->layout->sites->hosts; k++)
+        if (p->uplinks[k].busy > most) {
+            most = p->uplinks[k].busy;
+            result->limit = HKI_LIMIT_UPLINK;
+            result->which = k / 2;
+        }
     result->percent = end ? (uint32_t)(most * 100 / end) : 0;
     return most;
 }
@@ -362,8 +397,9 @@ static uint64_t extended(const play *p, size_t longest, uint64_t end, uint64_t b
     const size_t played = p->chunks * p->w, half = played / 2;
     if (longest <= played) return end;
     if (p->pipeline.lag) { /* each window takes at least as long as a chunk's latencies */
-        const uint64_t latencies = (p->graph.plans[0]->stage + UINT64_C(1)) *
-                                   p->rates->far.latency_ns * 1000;
+        const uint64_t latency_ns = (uint64_t)p->rates->far.latency_ns +
+                                    (p->uplinks ? p->rates->uplink.latency_ns : 0),
+                       latencies = (p->graph.plans[0]->stage + UINT64_C(1)) * latency_ns * 1000;
         return end + hki_max(busiest / played, latencies / (p->pipeline.depth * p->w)) *
                          (longest - played);
     }
@@ -387,6 +423,8 @@ static bool play_all(play *p, hki_prediction *result)
     for (hki_level i = 0; i < HKI_LEVELS; i++)
         if (hki_layout_has_level(p->layout, i))
             p->group_links[i] = new_of(p, 2 * (size_t)ranks, sizeof *p->group_links[i]);
+    if (p->layout && p->layout->sites)
+        p->uplinks = new_of(p, 2 * (size_t)hosts, sizeof *p->uplinks);
     if (g->status || !collect(p, (uint32_t)hki_max(g->plans[0]->call.slots, 2))) return false;
     for (uint32_t s = 0; s < p->steps; s++)
         if (!p->waits[s]) push(p, 0, s);

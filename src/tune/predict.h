@@ -4,8 +4,8 @@
  *
  * The steps of all ranks form the checker's graph (plan/check.h), once for each chunk. Its edges
  * are what every executor keeps. Steps are done in the order of time: a CPU and each direction of a
- * host's link do one thing at a time. All arithmetic is in whole numbers, so all ranks that have
- * the same rates predict the same time and can choose by it. */
+ * host's link or a site's uplink do one thing at a time. All arithmetic is in whole numbers, so all
+ * ranks that have the same rates predict the same time and can choose by it. */
 #ifndef HKI_PREDICT_H
 #define HKI_PREDICT_H
 
@@ -34,6 +34,7 @@ typedef struct hki_rates {
     bool one_machine;        /* all hosts share these CPUs, as in a test */
     uint32_t link_ps;        /* time of a byte on a host's link, if the layout has no rates */
     hki_interconnect level[HKI_LEVELS];
+    hki_interconnect uplink; /* of each site; its latency is added to that of `far` */
 } hki_rates;
 /* Of a usual machine at a network of 1 Gbit/s. */
 #define HKI_RATES_USUAL                                                                            \
@@ -57,13 +58,14 @@ typedef enum hki_limit {
     HKI_LIMIT_CPU,
     HKI_LIMIT_SENDING,
     HKI_LIMIT_RECEIVING,
+    HKI_LIMIT_UPLINK,
     HKI_LIMIT_LEVEL /* plus a hki_level: the link of a group */
 } hki_limit;
 
 typedef struct hki_prediction {
     uint64_t ns;
     hki_limit limit;
-    uint32_t which; /* the host of that link; of the CPU: its rank, or its number if ranks share */
+    uint32_t which;   /* the link's host, site or group; the CPU's rank, or number if shared */
     uint32_t percent; /* of the time it is busy */
 } hki_prediction;
 

@@ -67,6 +67,20 @@ static void test_a_pipeline_pays_the_latency_once(void **state)
     }
 }
 
+static void test_uplinks(void **state)
+{
+    const hki_rates v = {.link_ps = 800, .uplink = {.latency_ns = 2000000, .byte_ps = 8000}};
+    const uint64_t whole = (uint64_t)(32 << 20) * 8; /* ns for 32 MiB on an uplink */
+    const size_t count = (32 << 20) / sizeof(float);
+    const char *const racks = "1+1+1+1+1+1 sites 0 1 0 1 0 1";
+    const hki_rates no_delay = {.link_ps = 800, .uplink.byte_ps = 8000};
+    const hki_prediction once = predict("site_ring", racks, count, &no_delay);
+    assert_near(once.ns, whole, 10);
+    assert_int_equal(once.limit, HKI_LIMIT_UPLINK);
+    assert_near(predict("one_shot", racks, count, &no_delay).ns, 9 * whole, 5);
+    assert_near(predict("site_direct", racks, 4, &v).ns, v.uplink.latency_ns, 1);
+}
+
 static void test_slow_link(void **state)
 {
     const size_t count = (1 << 20) / sizeof(float);
@@ -119,11 +133,10 @@ static void test_extended(void **state)
 
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_links),
-                                       cmocka_unit_test(test_slow_link),
-                                       cmocka_unit_test(test_a_pipeline_pays_the_latency_once),
-                                       cmocka_unit_test(test_latency),
-                                       cmocka_unit_test(test_cpus),
-                                       cmocka_unit_test(test_extended)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_links),     cmocka_unit_test(test_uplinks),
+        cmocka_unit_test(test_slow_link), cmocka_unit_test(test_a_pipeline_pays_the_latency_once),
+        cmocka_unit_test(test_latency),   cmocka_unit_test(test_cpus),
+        cmocka_unit_test(test_extended)};
     return cmocka_run_group_tests(tests, open_plans, close_plans);
 }

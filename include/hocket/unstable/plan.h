@@ -235,7 +235,7 @@ HK_API void hk_tool_rates_usual(hk_tool_rates *rates);
 typedef struct hk_tool_prediction {
     double us;
     const char *limit; /* what is busy for longest: "CPU", "link, sending", "link, receiving", or
-                          the link of a "NUMA node" or "L3 group" */
+                          the link of a "site", "NUMA node" or "L3 group" */
     uint32_t which;    /* the host of that link; of a CPU its rank, or its number if ranks share */
     int percent;       /* of the time it is busy */
 } hk_tool_prediction;
