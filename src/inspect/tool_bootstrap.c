@@ -128,6 +128,15 @@ HK_API int hk_tool_host_of(hk_comm *comm, int rank)
     return (uint32_t)rank < comm->layout->ranks ? (int)comm->layout->host[rank] : -1;
 }
 
+uint32_t hk_tool_site_of(hk_comm *comm, int rank, hk_tool_site *site)
+{
+    const hki_layout *l = comm->layout;
+    if (!l->sites || (uint32_t)rank >= l->ranks) return 0;
+    *site = (hk_tool_site){l->sites->host[l->host[rank]], l->declares_sites, ""};
+    snprintf(site->name, sizeof site->name, "%s", comm->routes.peers[rank]->site_name);
+    return l->sites->hosts;
+}
+
 HK_API void hk_tool_bootstrap_set_flags(uint32_t flags) { hki_comm_set_bootstrap_flags(flags); }
 
 HK_API uint32_t hk_tool_flags_of(hk_comm *comm, int rank)

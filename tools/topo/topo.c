@@ -5,6 +5,8 @@
 
 #include "common/rdma.h"
 
+#include <hocket/unstable/bootstrap.h>
+
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -101,8 +103,41 @@ static topo_node *add_host(topo_node *root, const char *name)
     return add(root, host);
 }
 
+/* A job may take a higher level of Slurm's topology than the lowest, which this shows. */
+static void add_own_site(topo_node *root)
+{
+    const char *name = tool_getenv("HOCKET_SITE"), *address = getenv("SLURM_TOPOLOGY_ADDR"),
+               *pattern = getenv("SLURM_TOPOLOGY_ADDR_PATTERN"), *node = address;
+    topo_node site = {.kind = HOST};
+    if (name && tool_is_off(name)) return;
+    /* A node's name may have dots, so the pattern tells how many switches precede it. */
+    for (; node && pattern && (pattern = strchr(pattern, '.')); pattern++)
+        if ((node = strchr(node, '.'))) node++;
+    if (name && !hk_tool_name_is(name, "auto"))
+        append(&site, "site %s (HOCKET_SITE)", name);
+    else if (node && node > address)
+        append(&site, "site %.*s (SLURM_TOPOLOGY_ADDR)", (int)(node - address) - 1, address);
+    if (*site.label) add(root, site);
+}
+
+/* Returns whether the job has sites. */
+static bool add_sites(topo_node *root, hk_comm *comm)
+{
+    hk_tool_site site;
+    const uint32_t sites = hk_tool_site_of(comm, 0, &site);
+    for (uint32_t s = 0; s < sites; s++)
+        for (int r = 0; hk_tool_site_of(comm, r, &site); r++) {
+            if (site.number != s) continue;
+            topo_node node = {.kind = HOST, .number = (int)s};
+            if (!*site.name) snprintf(site.name, sizeof site.name, "%u", s);
+            append(&node, "site %s (%s)", site.name, site.is_declared ? "declared" : "detected");
+            append(add(add(root, node), (topo_node){.kind = RANK, .number = r}), "rank %d", r);
+        }
+    return sites > 0;
+}
+
 /* All ranks say where they are. Returns the own rank. */
-static int add_ranks(topo_node *root)
+static int add_ranks(topo_node *root, bool *has_sites)
 {
     hk_comm *comm;
     char mine[TEXT] = "";
@@ -113,6 +148,7 @@ static int add_ranks(topo_node *root)
     gethostname(mine, TEXT - 1);
     if (hk_all_gather(mine, hosts, TEXT, HK_U8, comm, NULL, NULL))
         argp_failure(NULL, TOOL_COMMUNICATOR, 0, "%s", hk_last_error(comm));
+    *has_sites = !rank && add_sites(root, comm);
     for (int r = 0; r < ranks; r++) {
         hosts[r][TEXT - 1] = 0;
         append(add(add_host(root, hosts[r]), (topo_node){.kind = RANK, .number = r}), "rank %d", r);
@@ -158,15 +194,17 @@ static int run(int argc, char **argv)
     tool_syntax syntax = {
         .options = options,
         .doc = "Prints the topology, and how GPUs are connected to each other and to NICs (NVLink, "
-               "PCIe). In a job it also lists the hosts with their ranks, and if "
-               "HOCKET_TUNE names a file, the rates of their links."
+               "PCIe), and the site that HOCKET_SITE or Slurm gives this host. In a job it also "
+               "lists the sites and hosts with their ranks, and if HOCKET_TUNE names a file, the "
+               "rates of the hosts' links."
                "\vExamples:\n  hocket topo --svg > machine.svg\n  hocket run -n 4 -- hocket topo"};
     static topo_node root; /* static, as what it points to is not freed */
     static char *text, *capture;
     size_t room = 0;
-    bool is_local = true;
+    bool is_local = true, has_sites = false;
     tool_parse_syntax(&syntax, argc, argv, 0);
-    if (hk_tool_in_job() && add_ranks(&root)) return TOOL_OK; /* rank 0 draws */
+    if (hk_tool_in_job() && add_ranks(&root, &has_sites)) return TOOL_OK; /* rank 0 draws */
+    if (!has_sites && !given.from) add_own_site(&root);
     hk_tool_tuned_links(add_link, &root);
     FILE *f = given.from ? fopen(given.from, "re") : NULL;
     if (!given.from)

@@ -74,6 +74,14 @@ HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 void hk_tool_links_measure(hk_comm *, int again);
 /* Returns the number of a rank's host, or -1 if there is no such rank. */
 HK_API int hk_tool_host_of(hk_comm *, int rank);
+typedef struct hk_tool_site {
+    uint32_t number; /* in the order that the algorithms use */
+    int is_declared; /* by HOCKET_SITE */
+    char name[64];   /* "": only round trips show it */
+} hk_tool_site;
+/* Fills the site of a rank, and returns how many sites there are. Returns 0 if there is one, or one
+ * for each host, or no such rank. Not exported. */
+uint32_t hk_tool_site_of(hk_comm *, int rank, hk_tool_site *);
 /* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */
 #define HK_TOOL_DIAL_BYTES 328
 void hk_tool_failed_dial(hk_comm *, char text[HK_TOOL_DIAL_BYTES]);
