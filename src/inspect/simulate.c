@@ -33,13 +33,14 @@ typedef struct resource {
 typedef struct simulation {
     const hki_schedules *s;
     const hk_tool_cluster *c;
+    const hk_tool_uplinks *uplinks;
     const hki_layout *layout;
     hki_fabric fabric;
     uint32_t ranks; /* that are simulated */
     uint32_t chunks, depth;
     runner *runners; /* `depth` of each rank */
     float *arrival;  /* by rank, chunk and reading: when the message is there; 0: not sent yet */
-    resource *cpus, *links;
+    resource *cpus, *links; /* after the fabric's links: out of each site, and into it */
     resource (*group_links)[HKI_LEVELS][2]; /* out of each group, and into it */
     turn *heap;
     uint32_t turns;
@@ -149,7 +150,16 @@ static double transfer(simulation *m, uint32_t from, uint32_t to, double t, doub
         t = use(&m->links[link[i]], t, takes);
         if (t + takes > there) there = t + takes;
     }
-    return there + m->c->rates.far.latency_us;
+    const hki_layout *sites = m->layout->sites;
+    if (!sites || !hki_layout_separates(sites, from, to)) return there + m->c->rates.far.latency_us;
+    /* A queue at an uplink must not reserve the receiver's link, so the uplinks come last. */
+    const double takes = time_at(m->uplinks->gb_per_s, bytes);
+    for (uint32_t end = 0; end < 2; end++) {
+        resource *uplink = &m->links[m->fabric.links + 2 * sites->host[end ? to : from] + end];
+        const double passed = use(uplink, t, takes) + takes;
+        if (passed > there) there = passed;
+    }
+    return there + m->uplinks->latency_us;
 }
 
 /* Returns when a message within a host has passed the links of the groups at both ends. */
@@ -260,13 +270,21 @@ static void run(simulation *m, uint32_t who, double t)
 
 /* ---- */
 
+static uint32_t count_links(const simulation *m)
+{
+    return m->fabric.links + (m->layout->sites ? 2 * m->layout->sites->hosts : 0);
+}
+
 static void report(const simulation *m, hk_tool_simulation *result)
 {
     uint32_t link = 0;
     *result = (hk_tool_simulation){.us = m->end, .chunks = m->chunks, .plans = m->s->n};
-    for (uint32_t i = 0; i < m->fabric.links; i++)
+    for (uint32_t i = 0; i < count_links(m); i++)
         if (m->links[i].busy > m->links[link].busy) link = i;
-    result->link = hki_fabric_link(&m->fabric, link);
+    const uint32_t uplink = link - m->fabric.links;
+    result->link = link < m->fabric.links
+                       ? hki_fabric_link(&m->fabric, link)
+                       : (hk_tool_link){HK_TOOL_SITE_LEVEL, uplink / 2, 0, uplink % 2 != 0};
     result->link_us = m->links[link].busy;
     for (uint32_t r = 0; r < m->ranks; r++)
         if (m->cpus[r].busy > result->rank_us) result->rank_us = m->cpus[r].busy;
@@ -306,10 +324,10 @@ static size_t chunk_bytes(const hki_schedules *s, size_t slot_bytes)
 }
 
 hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const hk_tool_cluster *c,
-                       hk_tool_simulation *result, const char **why)
+                       const hk_tool_uplinks *uplinks, hk_tool_simulation *result, const char **why)
 {
-    simulation m = {.s = s, .c = c, .ranks = hosts_alike(s, c) ? c->ranks_per_host : s->ranks};
-    m.layout = layout;
+    simulation m = {.s = s, .c = c, .uplinks = uplinks, .layout = layout};
+    m.ranks = hosts_alike(s, c) && !layout->sites ? c->ranks_per_host : s->ranks;
     const size_t chunk = chunk_bytes(s, c->slot_bytes);
     m.chunks = (uint32_t)hki_max((s->block + chunk - 1) / chunk, 1);
     m.depth = (uint32_t)hki_min(m.chunks,
@@ -317,14 +335,14 @@ hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const h
     const uint64_t readings = (uint64_t)m.ranks * s->readings * m.chunks;
     if (readings > HKI_SIMULATE_MOST || (uint64_t)m.ranks * m.depth > RUNNERS + 1) {
         *why = "too many messages to simulate one by one. If all hosts do the same, one is enough: "
-               "on a star, with no slow host and no late rank";
+               "on a star, with no sites, no slow host and no late rank";
         return HK_UNSUPPORTED;
     }
     hki_fabric_init(&m.fabric, m.ranks / c->ranks_per_host, c);
     m.runners = hki_alloc((size_t)m.ranks * m.depth * sizeof *m.runners);
     m.arrival = hki_alloc((readings + 1) * sizeof *m.arrival);
     m.cpus = hki_alloc(m.ranks * sizeof *m.cpus);
-    m.links = hki_alloc(m.fabric.links * sizeof *m.links);
+    m.links = hki_alloc(count_links(&m) * sizeof *m.links);
     m.group_links = hki_alloc(m.ranks * sizeof *m.group_links);
     m.heap = hki_alloc((size_t)m.ranks * m.depth * sizeof *m.heap);
     const hk_status status = simulate(&m, why);

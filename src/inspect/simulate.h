@@ -8,12 +8,13 @@
 
 #include "inspect/schedule.h"
 
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/locality.h>
 
 enum { HKI_SIMULATE_MOST = 1 << 27 /* messages one by one: about a minute */ };
 
-/* HK_NO_MEMORY, or HK_UNSUPPORTED: *why is a static text then. */
+/* HK_NO_MEMORY, or HK_UNSUPPORTED: *why is a static text then. The uplinks are those of the
+ * layout's sites, and have no defaults. */
 hk_status hki_simulate(const hki_schedules *, const hki_layout *, const hk_tool_cluster *,
-                       hk_tool_simulation *, const char **why);
+                       const hk_tool_uplinks *, hk_tool_simulation *, const char **why);
 
 #endif

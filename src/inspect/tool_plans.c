@@ -59,6 +59,16 @@ HK_API uint32_t hk_tool_hosts(const char *text, uint32_t *host, uint32_t room,
     return ranks;
 }
 
+uint32_t hk_tool_sites(const char *hosts)
+{
+    hki_layout *l;
+    const char *why;
+    if (!hosts || hki_layout_read(hosts, strlen(hosts), &l, &why)) return 0;
+    const uint32_t sites = l->sites ? l->sites->hosts : 0;
+    hki_free(l);
+    return sites;
+}
+
 static char *text_of(const hki_layout *l, void (*print)(const hki_layout *, hki_writer *))
 {
     hki_writer measured = {0};

@@ -39,10 +39,26 @@ static hki_layout *equal_hosts(uint32_t ranks, uint32_t ranks_per_host, const hk
     return l;
 }
 
-/* Hosts whose ranks have the same schedules have the same traffic. */
+static const char *wrong_sites(const char *text, hki_layout *l)
+{
+    if (text && !hki_layout_read_sites(text, strlen(text), l))
+        return "sites are written 4+4, 0 1 0 1 or 4, and cover all hosts, of which 4096 are "
+               "possible";
+    return text && !l->sites ? "there must be two sites or more, and fewer than hosts" : NULL;
+}
+
+static hk_tool_uplinks uplinks_of(hk_tool_uplinks given, const hk_tool_rates *rates)
+{
+    if (given.gb_per_s <= 0) given.gb_per_s = rates->link_gb_per_s;
+    if (given.latency_us < rates->far.latency_us) given.latency_us = rates->far.latency_us;
+    return given;
+}
+
+/* Without sites, hosts whose ranks have the same schedules have the same traffic. */
 static void count_traffic(const hki_schedules *s, const hki_layout *l, hk_tool_traffic *traffic)
 {
-    const uint32_t ranks = (uint32_t)hki_max(s->n, l->most), copies = s->ranks / ranks;
+    const uint32_t ranks = l->sites ? s->ranks : (uint32_t)hki_max(s->n, l->most),
+                   copies = s->ranks / ranks;
     *traffic = (hk_tool_traffic){0};
     for (uint32_t r = 0; r < ranks; r++)
         for (uint32_t i = 0; i < s->of[r % s->n].n; i++) {
@@ -78,10 +94,12 @@ hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_clus
     if (!why && !algo) why = "no such algorithm for this operation";
     if (!why && hki_op_has_counts(c.op)) why = "vector variants are not simulated";
     if (!why) why = hki_algo_objection(algo, &c);
+    if (!why) c.layout = layout = equal_hosts(c.ranks, cluster->ranks_per_host, locality);
+    if (!why && layout) why = wrong_sites(locality->sites, layout);
+    const hk_tool_uplinks uplinks = uplinks_of(locality->uplinks, &cluster->rates);
     hk_status status = why ? HK_INVALID : HK_OK;
     if (!status) {
-        c.layout = layout = equal_hosts(c.ranks, cluster->ranks_per_host, locality);
-        hki_tool_set_latency(layout, cluster->rates.far.latency_us, cluster->rates.link_gb_per_s);
+        hki_tool_set_latency(layout, uplinks.latency_us, cluster->rates.link_gb_per_s);
         c.slots = HK_TOOL_USUAL_SLOTS;
         c.slots = hki_window_slots(algo, &c, where, slot);
         why = "out of memory";
@@ -94,7 +112,7 @@ hk_status hk_tool_simulate_locality(const hk_tool_call *call, const hk_tool_clus
         k.slot_bytes = hki_window_slot_bytes(c.slots, HK_TOOL_USUAL_SLOTS,
                                              hki_max(slot, (size_t)c.ranks * HKI_LINE));
         if (!cluster->slot_bytes) k.slot_bytes = hki_message_bytes(&c, link, k.slot_bytes);
-        status = hki_simulate(&s, layout, &k, result, &why);
+        status = hki_simulate(&s, layout, &k, &uplinks, result, &why);
     }
     if (!status) count_traffic(&s, layout, traffic);
     hki_schedules_free(&s);

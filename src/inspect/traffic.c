@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Counts the bytes that cross hosts, NUMA nodes and L3 groups. */
+ * Counts the bytes that cross sites, hosts, NUMA nodes and L3 groups. */
 #include "inspect/traffic.h"
 
 #include "inspect/tool_plans.h"
@@ -9,6 +9,7 @@ void hki_traffic_add(hk_tool_traffic *t, const hki_layout *l, uint32_t from, uin
 {
     if (hki_layout_separates(l, from, to)) {
         t->hosts += bytes;
+        if (hki_layout_separates_sites(l, from, to)) t->sites += bytes;
         return;
     }
     if (hki_layout_separates(l->level[HKI_NUMA], from, to)) t->numa += bytes;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Counts the bytes that cross hosts, NUMA nodes and L3 groups. */
+ * Counts the bytes that cross sites, hosts, NUMA nodes and L3 groups. */
 #ifndef HKI_TRAFFIC_H
 #define HKI_TRAFFIC_H
 

@@ -243,6 +243,18 @@ static bool read_level(const char *text, size_t len, size_t *at, uint32_t n,
     return *size || members == n;
 }
 
+bool hki_layout_read_sites(const char *text, size_t len, hki_layout *l)
+{
+    uint32_t site[HKI_LAYOUT_RANKS] = {0}, size;
+    size_t at = 0;
+    if (l->hosts > HKI_LAYOUT_RANKS || !read_level(text, len, &at, l->hosts, site, &size))
+        return false;
+    for (uint32_t h = 0; size && h < l->hosts; h++)
+        site[h] = h / size;
+    hki_layout_set_sites(l, site, !take_word(text, len, &at, "detected"));
+    return at == len;
+}
+
 /* "numa 4+2 l3 2 sites 2+2 detected" */
 static bool read_levels(const char *text, size_t len, size_t at, hki_layout *l)
 {
@@ -254,12 +266,7 @@ static bool read_levels(const char *text, size_t len, size_t at, hki_layout *l)
     }
     hki_layout_set_locality(l, id[HKI_NUMA], id[HKI_L3]);
     if (!take_word(text, len, &at, "sites")) return at == len;
-    uint32_t *site = id[0];
-    if (!read_level(text, len, &at, l->hosts, site, &size)) return false;
-    for (uint32_t h = 0; size && h < l->hosts; h++)
-        site[h] = h / size;
-    hki_layout_set_sites(l, site, !take_word(text, len, &at, "detected"));
-    return at == len;
+    return hki_layout_read_sites(text + at, len - at, l);
 }
 
 hk_status hki_layout_read(const char *text, size_t len, hki_layout **l, const char **error)

@@ -65,6 +65,8 @@ void hki_layout_set_sites(hki_layout *, const uint32_t *id, bool is_declared);
 double hki_layout_crossings(const hki_layout *, bool by_ring);
 /* Fills id[] by rank, such that each group has `size` consecutive ranks of a host; 0: all. */
 void hki_layout_group_ids(const hki_layout *, uint32_t size, uint32_t *id);
+/* Reads what follows "sites", for up to HKI_LAYOUT_RANKS hosts. Returns false if it is wrong. */
+bool hki_layout_read_sites(const char *text, size_t len, hki_layout *);
 /* Reads text[0 .. len). HK_INVALID or HK_NO_MEMORY: *error is a static text. */
 hk_status hki_layout_read(const char *text, size_t len, hki_layout **, const char **error);
 /* Reads the rates of a layout, separated by blanks or commas. HK_INVALID: *error is a static text,

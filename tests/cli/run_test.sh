@@ -203,6 +203,60 @@ expect 2 'hosts has groups' 'explain: groups twice' \
 expect 2 'has 2 rates, but there are 3 hosts' 'explain: rates' \
     "$hocket" explain all_reduce 4M --hosts 1+1+1 --links 1gbit,1gbit
 
+# ---- sites: 1 MiB takes 84 ms on an uplink of 100 Mbit/s, and crosses it once in each direction
+racks='0 1 0 1 0 1 0 1'
+network=(--link-rate 1gbit --uplink-rate 100mbit --site-round-trip 4ms)
+eight=(--ranks 8 --ranks-per-host 1 "${network[@]}")
+expect 0 ' site_ring  *[89].\... ms  *chosen; the uplink of site . is busy' 'explain: sites' \
+    "$hocket" explain all_reduce 1M "${eight[@]}" --sites "$racks"
+expect 0 ' site_ring  *14680064  *0  *0  *2097152$' 'explain: bytes between sites' \
+    "$hocket" explain all_reduce 1M "${eight[@]}" --sites "$racks"
+expect 0 '^  \(direct\|ring\|circulant\) .* chosen' 'explain: detected sites keep the order' \
+    "$hocket" explain all_reduce 1M "${eight[@]}" --sites "$racks detected"
+expect 0 ' site_direct  *2.\... ms  *chosen' 'explain: a codec on the uplinks' \
+    "$hocket" explain all_reduce 1M "${eight[@]}" --sites "$racks" --wire fp8
+expect 0 'hosts 2+2+2+2 l3 1 sites 2,' 'explain: groups and sites' \
+    "$hocket" explain all_reduce 1M --hosts '2+2+2+2 sites 2' --ranks-per-l3 1
+expect 0 '^site_ring  *[89].\... ms' 'sim: sites' \
+    "$hocket" sim all_reduce site_ring --bytes 1M "${eight[@]}" --sites "$racks"
+expect 0 'busiest link (.* site .) transfers' 'sim: the uplink is the limit' \
+    "$hocket" sim all_reduce site_ring --bytes 1M "${eight[@]}" --sites 5+3
+expect 0 '^site_direct  *2\... ms' 'sim: a small call pays the delay once' \
+    "$hocket" sim all_reduce site_direct --bytes 64 "${eight[@]}" --sites 4
+expect 0 'site_ring  *14680064  *0  *0  *2097152$' 'sim: bytes between sites' \
+    "$hocket" sim all_reduce site_ring --bytes 1M "${eight[@]}" --sites 4
+expect 0 'site_ring  *7340032  *0  *0  *3145728$' 'plan: sites for each number of ranks' \
+    "$hocket" plan all_gather --compare --ranks 8,16 --ranks-per-host 2 --sites 2 --bytes 1M
+for sites in "$racks" '3+5' '4 detected'; do
+    call=(plan all_gather site_ring --bytes 1M --ranks 8 --ranks-per-host 1 --sites "$sites")
+    "$hocket" "${call[@]}" > "$work/sites.txt"
+    expect 0 'bytes between sites  *-  *1048576$' "plan: a file with sites $sites" \
+        "$hocket" plan "$work/sites.txt" --check --cost
+    expect 0 "$("$hocket" "${call[@]}" --cost "${network[@]}" | grep estimated)" \
+        "plan: the time of a file with sites $sites" \
+        "$hocket" plan "$work/sites.txt" --cost "${network[@]}"
+done
+for command in 'explain all_reduce 1M' 'plan all_reduce ring' 'sim all_reduce ring'; do
+    read -ra call <<< "$command"
+    expect 2 'need --sites' "$command: no sites" "$hocket" "${call[@]}" "${eight[@]}"
+    expect 2 'all hosts' "$command: short sites" "$hocket" "${call[@]}" "${eight[@]}" --sites 2+2
+    expect 2 'two sites or more' "$command: one site" "$hocket" "${call[@]}" "${eight[@]}" --sites 8
+done
+expect 2 'leave out --sites' 'explain: sites twice' \
+    "$hocket" explain all_reduce 1M --hosts '1+1+1 sites 2' --sites 2
+expect 2 'plans for equal links' 'explain: sites and rates' \
+    "$hocket" explain all_reduce 1M --hosts 1+1+1 --sites 2 --link-rate 1gbit,1gbit,100mbit
+
+slurm=(SLURM_TOPOLOGY_ADDR=top.rack3.node.example SLURM_TOPOLOGY_ADDR_PATTERN=switch.switch.node)
+expect 0 '^site top.rack3 (SLURM_TOPOLOGY_ADDR)$' 'topo: Slurm' env "${slurm[@]}" "$hocket" topo
+expect 0 '^site a (HOCKET_SITE)$' 'topo: a site' env "${slurm[@]}" HOCKET_SITE=a "$hocket" topo
+for setting in HOCKET_SITE=off SLURM_TOPOLOGY_ADDR_PATTERN=node; do
+    env "${slurm[@]}" $setting "$hocket" topo 2>&1 | grep '^site' && fail "topo: $setting"
+done
+expect 0 '^site rack1 (declared): ranks 1,3$' 'topo: the sites of a job' \
+    "$hocket" run -n 4 --ranks-per-host 1 -- \
+    sh -c 'HOCKET_SITE=rack$((HOCKET_RANK % 2)) exec "$0" topo' "$hocket"
+
 # ---- topo: two packages with GPUs, as hwloc describes them; this machine by hwloc, and without; a
 # job
 machine=$(dirname "$0")/../golden/topo/two_packages

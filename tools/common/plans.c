@@ -38,6 +38,54 @@ void plan_place(struct argp_state *state, hk_tool_call *call, plan_placement p)
     call->hosts = hosts;
 }
 
+plan_site_options plan_sites;
+
+hk_tool_uplinks plan_uplinks(void)
+{
+    return (hk_tool_uplinks){(double)plan_sites.uplink_bytes_per_s / 1e9,
+                             plan_sites.round_trip_us / 2};
+}
+
+const char *plan_with_sites(const char *hosts)
+{
+    static char text[4 * HK_TOOL_HOSTS_TEXT];
+    if (!plan_sites.text) return hosts;
+    if (snprintf(text, sizeof text, "%s sites %s", hosts, plan_sites.text) >= (int)sizeof text)
+        tool_fail(TOOL_USAGE, "--hosts and --sites are too long");
+    return text;
+}
+
+void plan_place_sites(struct argp_state *state, hk_tool_call *call)
+{
+    const char *text = plan_sites.text;
+    if (text && call->hosts && strcasestr(call->hosts, "sites"))
+        argp_error(state, "--hosts has sites: leave out --sites");
+    if (text && call->hosts) call->hosts = plan_with_sites(call->hosts);
+    if (hk_tool_sites(call->hosts)) return;
+    if (text && call->hosts && !hk_tool_hosts(call->hosts, NULL, 0, (char[HK_TOOL_TEXT]){0}))
+        argp_error(state,
+                   "--sites %s: give all hosts of --hosts or --ranks-per-host a site, as in 2+2 "
+                   "or \"0 1 0 1\" for four",
+                   text);
+    if (text)
+        argp_error(state,
+                   "--sites %s: there must be two sites or more, and fewer than hosts, as in "
+                   "--hosts 1+1+1+1 --sites 2+2",
+                   text);
+    if (plan_sites.uplink_bytes_per_s || plan_sites.round_trip_us > 0)
+        argp_error(state, "--uplink-rate and --site-round-trip need --sites");
+}
+
+void plan_print_uplinks(const hk_tool_rates *rates)
+{
+    const hk_tool_uplinks given = plan_uplinks();
+    const double us = rates->far.latency_us;
+    char time[32];
+    printf("uplinks of %.3g GB/s, round trip between sites %s\n",
+           given.gb_per_s > 0 ? given.gb_per_s : rates->link_gb_per_s,
+           plan_time_text(2 * (given.latency_us > us ? given.latency_us : us), time));
+}
+
 hk_tool_plans *plan_read(const char *path)
 {
     char error[HK_TOOL_TEXT];
@@ -58,6 +106,8 @@ hk_tool_plans *plan_build_checked(const hk_tool_call *call, int cpus, hk_tool_co
     if (slots > HK_TOOL_USUAL_SLOTS) planned.slots = slots;
     hk_tool_plans *plans = hk_tool_plans_build(&planned, HK_TOOL_ALL_RANKS, error);
     if (!plans) return NULL;
+    const hk_tool_uplinks uplinks = plan_uplinks();
+    hk_tool_plans_set_uplinks(plans, &uplinks);
     hk_tool_plans_check(plans, &report);
     *measured = report.cost;
     if (!report.status) return plans;
@@ -94,14 +144,18 @@ const char *plan_time_text(double us, char text[32])
     return text;
 }
 
-void plan_print_traffic_header(void)
+void plan_print_traffic_header(bool has_sites)
 {
-    printf("\n%-30s %15s %15s %15s\n", "bytes between", "hosts", "NUMA nodes", "L3 groups");
+    printf("\n%-30s %15s %15s %15s", "bytes between", "hosts", "NUMA nodes", "L3 groups");
+    if (has_sites) printf(" %15s", "sites");
+    puts("");
 }
 
-void plan_print_traffic(const char *name, const hk_tool_traffic *t)
+void plan_print_traffic(const char *name, const hk_tool_traffic *t, bool has_sites)
 {
-    printf("  %-28s %15.0f %15.0f %15.0f\n", name, t->hosts, t->numa, t->l3);
+    printf("  %-28s %15.0f %15.0f %15.0f", name, t->hosts, t->numa, t->l3);
+    if (has_sites) printf(" %15.0f", t->sites);
+    puts("");
 }
 
 size_t plan_rank_list(struct argp_state *state, char *text, long low, long high, uint32_t *ranks)

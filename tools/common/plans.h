@@ -20,6 +20,34 @@ enum { PLAN_LIST = 16 };
 #define PLAN_NUMA_HELP "consecutive ranks of a host on each NUMA node (all)"
 #define PLAN_L3_HELP "consecutive ranks of a host that share an L3 cache (all of a NUMA node)"
 
+/* The values of PLAN_SITE_OPTIONS. */
+typedef struct plan_site_options {
+    const char *text; /* NULL: not given */
+    uint64_t uplink_bytes_per_s;
+    double round_trip_us;
+} plan_site_options;
+extern plan_site_options plan_sites;
+
+/* clang-format off */
+#define PLAN_SITE_OPTIONS(group)                                                                   \
+    {"sites", "SITES", group,                                                                      \
+     "racks or zones, as HOCKET_SITE declares them: how many hosts are in each, such as 4+2, or "  \
+     "4 for all; or the site of each host, such as \"0 1 0 1\". Append \"detected\" for a job "    \
+     "without the variable", .text = &plan_sites.text},                                            \
+    {"uplink-rate", "RATE", group, "rate of each site's uplink (as a host's link)",                \
+     .bytes_per_s = &plan_sites.uplink_bytes_per_s},                                               \
+    {"site-round-trip", "TIME", group, "round trip between sites, such as 4ms (as between hosts)", \
+     .microseconds = &plan_sites.round_trip_us}
+/* clang-format on */
+
+hk_tool_uplinks plan_uplinks(void);
+/* Returns the hosts followed by --sites. The next call overwrites the text. */
+const char *plan_with_sites(const char *hosts);
+/* Adds --sites to the call's hosts. Ends the process if the site options do not fit them. */
+void plan_place_sites(struct argp_state *, hk_tool_call *);
+/* Prints a line about the uplinks between hosts with these rates. */
+void plan_print_uplinks(const hk_tool_rates *);
+
 /* The predictor's options. The child's input is a hk_tool_rates, which it initializes. */
 extern const struct argp_child plan_rate_options[];
 
@@ -33,8 +61,8 @@ size_t plan_count(const hk_tool_op *, hk_dtype, uint32_t ranks, size_t bytes);
 /* 1234567 us as "1.23 s"; a negative time as "-". */
 const char *plan_time_text(double us, char text[32]);
 /* Print a table of the bytes that cross each boundary. */
-void plan_print_traffic_header(void);
-void plan_print_traffic(const char *name, const hk_tool_traffic *);
+void plan_print_traffic_header(bool has_sites);
+void plan_print_traffic(const char *name, const hk_tool_traffic *, bool has_sites);
 /* How many ranks the value of --hosts has. */
 uint32_t plan_hosts(struct argp_state *, const char *text);
 typedef struct plan_placement {

@@ -16,6 +16,7 @@ typedef struct explain_options {
     hk_tool_locality locality;
     char *layout; /* the hosts with their levels */
     uint32_t hosts;
+    uint32_t sites;
     bool several_hosts;
     plan_placement placement;
     char links[2048];
@@ -77,10 +78,14 @@ static void describe_layout(struct argp_state *state, explain_options *o)
     if ((numa && strstr(hosts, "numa")) || ((numa || l3) && strstr(hosts, "l3")))
         argp_error(state, "--hosts has groups: leave out --ranks-per-numa and --ranks-per-l3");
     char *text = o->layout = tool_alloc(room);
-    size_t n = (size_t)(o->call.hosts ? snprintf(text, room, "%s", o->call.hosts)
+    const char *sites = strcasestr(hosts, "sites"); /* they follow the groups */
+    if (!sites || !(numa || l3)) sites = hosts + strlen(hosts);
+    size_t n = (size_t)(o->call.hosts ? snprintf(text, room, "%.*s", (int)(sites - hosts), hosts)
                                       : snprintf(text, room, "%u", o->call.ranks));
+    n -= *sites && text[n - 1] == ' ';
     if (numa) n += (size_t)snprintf(text + n, room - n, " numa %u", numa);
-    if (l3) snprintf(text + n, room - n, " l3 %u", l3);
+    if (l3) n += (size_t)snprintf(text + n, room - n, " l3 %u", l3);
+    if (*sites) snprintf(text + n, room - n, " %s", sites);
     if (plan_hosts(state, text) != o->call.ranks)
         argp_error(state, "--hosts and --ranks have different numbers of ranks");
     o->call.hosts = text;
@@ -96,6 +101,10 @@ static void check(struct argp_state *state)
     if (o->call.ranks > MOST_RANKS) argp_error(state, "%d ranks at most", MOST_RANKS);
     plan_place(state, &given.call, o->placement);
     describe_layout(state, &given);
+    plan_place_sites(state, &given.call);
+    given.sites = hk_tool_sites(o->call.hosts);
+    if (o->sites && o->call.rates)
+        argp_error(state, "a job with sites plans for equal links: give --link-rate one rate");
     if (hk_tool_hosts(o->call.hosts, host, MOST_RANKS, error))
         for (uint32_t r = 0; r < o->call.ranks; r++)
             last = host[r] > last ? host[r] : last;
@@ -137,6 +146,7 @@ static const tool_option options[] = {
     {"links", .flags = OPTION_ALIAS},
     {"round-trip", "TIME", 1, "round trip between hosts, such as 40ms (40us)",
      .microseconds = &given.round_trip_us},
+    PLAN_SITE_OPTIONS(1),
     {"cpus", "N", 1, "CPUs of each host (one for each rank)", .integer = &given.rates.cpus,
      .low = 1, .high = 4096},
     {"one-machine", NULL, 1, "with --cpus: all hosts share these CPUs, as network namespaces do",
@@ -187,7 +197,8 @@ static void print_reason(const candidate *c, uint64_t least)
     else if (!strcmp(t->limit, "CPU"))
         printf("CPU %u is busy %d %% of the time", t->which, t->percent);
     else
-        printf("the link of %s %u is busy %d %% of the time",
+        printf("the %s of %s %u is busy %d %% of the time",
+               strcmp(t->limit, "site") ? "link" : "uplink",
                strncmp(t->limit, "link", 4) ? t->limit : "host", t->which, t->percent);
     if (least && c->remote * 10 > least * 11)
         printf("; a host sends %.1f times as many bytes", (double)c->remote / (double)least);
@@ -207,15 +218,15 @@ static void print(const candidate *c, size_t n, const char *chosen)
     }
 }
 
-/* Only if a host has several groups. */
-static void print_traffic(const candidate *c, size_t n)
+/* Only if there are sites, or a host has several groups. */
+static void print_traffic(const candidate *c, size_t n, bool has_sites)
 {
-    bool crosses = false;
+    bool crosses = has_sites;
     for (size_t i = 0; i < n; i++)
         crosses = crosses || c[i].traffic.l3 > 0;
-    if (crosses) plan_print_traffic_header();
+    if (crosses) plan_print_traffic_header(has_sites);
     for (size_t i = 0; crosses && i < n; i++)
-        plan_print_traffic(c[i].name, &c[i].traffic);
+        plan_print_traffic(c[i].name, &c[i].traffic, has_sites);
 }
 
 static const char doc[] =
@@ -227,6 +238,7 @@ static const char doc[] =
     "  hocket explain all_reduce 16M --hosts 3+2+1 --round-trip 40ms\n"
     "  hocket explain all_reduce 16M --ranks 64 --ranks-per-numa 32 --ranks-per-l3 8\n"
     "  hocket explain all_gather 16M --hosts '12 numa 7+5 l3 4+3+3+2'\n"
+    "  hocket explain all_reduce 16M --hosts 2+2+2+2 --sites 2+2 --uplink-rate 100mbit\n"
     "  hocket explain all_reduce 16M --hosts 1+1+1+1 --link-rate 1gbit,1gbit,1gbit,100mbit";
 
 static int run(int argc, char **argv)
@@ -241,17 +253,21 @@ static int run(int argc, char **argv)
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.round_trip_us > 0) given.rates.far.latency_us = given.round_trip_us / 2;
     given.call.latency_us = given.rates.far.latency_us;
+    if (plan_uplinks().latency_us > given.call.latency_us)
+        given.call.latency_us = plan_uplinks().latency_us;
     given.call.link_gb_per_s = given.rates.link_gb_per_s;
     given.call.count = plan_count(&given.op, given.call.dtype, given.call.ranks, given.bytes);
     const size_t n = predict_all(&given, candidates, sizeof candidates / sizeof *candidates);
     const char *chosen = hk_tool_choice(&given.call, given.rates.cpus);
     char text[32] = "";
-    if (given.several_hosts) plan_time_text(2 * given.call.latency_us, text);
+    if (given.several_hosts) plan_time_text(2 * given.rates.far.latency_us, text);
     output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks, hosts %s%s%s",
                 given.call.op, given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks,
                 given.call.hosts, *text ? ", round trip " : "", text);
+    if (given.sites) printf("%u sites, ", given.sites);
+    if (given.sites) plan_print_uplinks(&given.rates);
     print(candidates, n, chosen);
-    print_traffic(candidates, n);
+    print_traffic(candidates, n, given.sites > 0);
     free(given.layout);
     return n ? TOOL_OK : TOOL_WRONG_DATA;
 }

@@ -39,6 +39,7 @@ static void check(struct argp_state *state)
     o->call.ranks = o->ranks[0];
     if (!n) argp_error(state, "no operation: try `hocket plan all_reduce ring --ranks 4`");
     if (n == 1 && looks && !o->compare && !tool_op(words[0], &op)) {
+        if (plan_sites.text) argp_error(state, "a file states its own sites: leave out --sites");
         o->file = words[0];
         return;
     }
@@ -46,6 +47,7 @@ static void check(struct argp_state *state)
         take_name(state, o, words[i]);
     if (o->round_robin && !o->per_host) argp_error(state, "--dealt needs --ranks-per-host");
     plan_place(state, &o->call, (plan_placement){o->per_host, o->round_robin, o->compare});
+    plan_place_sites(state, &o->call);
     if (o->compare && (n > 1 || looks))
         argp_error(state, "--compare is for an operation alone: hocket plan OP --compare");
     if (!o->compare && n == 1)
@@ -108,6 +110,7 @@ static const tool_option options[] = {
      .high = 4096},
     {"per-host", .flags = OPTION_ALIAS},
     {"dealt", NULL, 1, "with --ranks-per-host: round-robin placement", .flag = &given.round_robin},
+    PLAN_SITE_OPTIONS(1),
     {"rates", "RATES", 1,
      "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)",
      .text = &given.call.rates},
@@ -122,6 +125,7 @@ static const tool_option options[] = {
      .flag = &given.cost},
     {"show", "K", 2, "print what each rank holds after its first K steps (up to 64 ranks)",
      .number = &given.show, .high = 1 << 30, .flag = &given.showing},
+    {TOOL_ABBREVIATION("s")},
     {"compare", NULL, 2, "compare all algorithms of the operation", .flag = &given.compare},
     {"chunk", "BYTES", 3,
      "print into how many chunks of this width (bytes of a block) the data is divided",
@@ -247,6 +251,8 @@ static int look(plan_options *o, hk_tool_plans *plans)
     hk_tool_report report;
     uint32_t steps, blocks;
     int code = TOOL_OK;
+    const hk_tool_uplinks uplinks = plan_uplinks();
+    hk_tool_plans_set_uplinks(plans, &uplinks);
     hk_tool_plans_shape(plans, &call, &steps, &blocks);
     tool_op(call.op, &o->op);
     if (o->check || o->cost) {
@@ -274,6 +280,7 @@ static const char doc[] =
     "  hocket plan all_reduce ring --ranks 4 --rank 1\n"
     "  hocket plan all_reduce ring --ranks 4 --check --cost\n"
     "  hocket plan all_reduce ring --ranks 4 --show 3\n"
+    "  hocket plan all_reduce site_ring --hosts 1+1+1+1 --sites '0 1 0 1' --cost\n"
     "  hocket plan all_reduce ring --ranks 4 > mine.txt; hocket plan mine.txt --check\n"
     "  hocket plan all_reduce --compare --ranks 8,64,512 --bytes 64K,64M";
 

@@ -41,6 +41,12 @@ void plan_print_cost(const plan_options *o, const hk_tool_plans *plans, const hk
         row("rounds between hosts", false, 0, m->remote_rounds);
         row("bytes, busiest host", false, 0, m->remote * elem);
     }
+    if (hk_tool_sites(call->hosts)) {
+        hk_tool_traffic traffic;
+        hk_tool_plans_traffic(plans, &traffic);
+        row("bytes between hosts", false, 0, (uint64_t)traffic.hosts);
+        row("bytes between sites", false, 0, (uint64_t)traffic.sites);
+    }
     if (unequal)
         printf(
             "  %u does not divide %zu: blocks are not equally long, for which the formula stands\n",
@@ -72,7 +78,8 @@ static double extrapolate(const plan_options *o, hk_tool_call call, const hk_too
 
 /* Returns the time, or -1. The cost is by formula. No formula knows hosts, so with them the plans
  * are measured. */
-static double cost_of(const plan_options *o, const hk_tool_call *call, hk_tool_cost *cost)
+static double cost_of(const plan_options *o, const hk_tool_call *call, hk_tool_cost *cost,
+                      hk_tool_traffic *traffic)
 {
     hk_tool_cost measured;
     if (!call->hosts && !hk_tool_cost_of(call, cost)) return -1;
@@ -80,6 +87,7 @@ static double cost_of(const plan_options *o, const hk_tool_call *call, hk_tool_c
     hk_tool_plans *plans = plan_build_checked(call, 0, call->hosts ? cost : &measured);
     if (!plans) return -1;
     const double us = hk_tool_plans_estimate(plans, &o->rates, 0, HK_TERM_ALL);
+    hk_tool_plans_traffic(plans, traffic);
     hk_tool_plans_free(plans);
     return us;
 }
@@ -92,10 +100,12 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
     const char *names[64];
     const size_t n = tool_algos(o->op.name, names);
     hk_tool_cost costs[64];
+    hk_tool_traffic traffic[64] = {0};
     double us[64], least = -1;
     char text[32], hosts[HK_TOOL_HOSTS_TEXT];
     call.ranks = ranks;
-    if (hk_tool_uniform_hosts(ranks, o->per_host, o->round_robin, hosts)) call.hosts = hosts;
+    if (hk_tool_uniform_hosts(ranks, o->per_host, o->round_robin, hosts))
+        call.hosts = plan_with_sites(hosts);
     call.count = o->counted ? o->count : plan_count(&o->op, o->call.dtype, ranks, bytes);
     printf("%s, %u ranks, %zu %s a %s\n", o->op.name, ranks, call.count, hk_dtype_name(call.dtype),
            whole(&o->op) ? "vector" : "block");
@@ -103,7 +113,7 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
            "total, bytes", "estimated time");
     for (size_t i = 0; i < n; i++) {
         call.algorithm = names[i];
-        us[i] = cost_of(o, &call, &costs[i]);
+        us[i] = cost_of(o, &call, &costs[i], &traffic[i]);
         if (us[i] >= 0 && (least < 0 || us[i] < least)) least = us[i];
     }
     for (size_t i = 0; i < n; i++) {
@@ -118,6 +128,10 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
     }
     if (!call.hosts && ranks > PREDICTED_RANKS)
         printf("  times are extrapolated from %d ranks\n", PREDICTED_RANKS);
+    if (!hk_tool_sites(call.hosts)) return;
+    plan_print_traffic_header(true);
+    for (size_t i = 0; i < n; i++)
+        if (us[i] >= 0) plan_print_traffic(names[i], &traffic[i], true);
 }
 
 void plan_compare(const plan_options *o)
@@ -134,4 +148,5 @@ void plan_compare(const plan_options *o)
         printf("; between hosts %g us, %g us, %.3g GB/s", far->latency_us, 2 * far->message_us,
                o->rates.link_gb_per_s);
     puts("; <: the least");
+    if (hk_tool_sites(o->call.hosts)) plan_print_uplinks(&o->rates);
 }

@@ -77,6 +77,9 @@ static void check(struct argp_state *state)
     const sim_options *o = &given;
     const uint32_t q = o->cluster.ranks_per_host;
     if (!o->op.name) argp_error(state, "no operation: try `hocket sim all_reduce --ranks 4096`");
+    if (!plan_sites.text) plan_place_sites(state, &(hk_tool_call){0});
+    given.locality.sites = plan_sites.text;
+    given.locality.uplinks = plan_uplinks();
     if (o->svg && o->nranks > 1) argp_error(state, "--svg is for one number of ranks");
     for (size_t i = 0; i < o->nranks; i++)
         if (o->ranks[i] % q)
@@ -141,6 +144,7 @@ static const tool_option options[] = {
      .microseconds = &given.cluster.rates.far.message_us},
     {"copy", "GB/S", 2, "how fast a CPU copies to the network (3.3)",
      .gb_per_s = &given.cluster.rates.far.gb_per_s},
+    PLAN_SITE_OPTIONS(2),
     {"slow", "N:GB/S", 3, "the links of N hosts have another bandwidth", .parse = take_slow},
     {"late", "N:US", 3, "N ranks make the call so much later than the others", .parse = take_late},
     {"svg", NULL, 4, "print a picture of the times instead", .flag = &given.svg},
@@ -197,6 +201,8 @@ static const char *link_text(const hk_tool_link *l, char text[64])
 {
     if (!l->level)
         snprintf(text, 64, "%s host %u", l->down ? "to" : "from", l->group);
+    else if (l->level == HK_TOOL_SITE_LEVEL)
+        snprintf(text, 64, "%s site %u", l->down ? "to" : "from", l->group);
     else
         snprintf(text, 64, "%s of %s %u, number %u", l->down ? "downlink" : "uplink",
                  l->level == 1 ? "switch" : "group", l->group, l->number);
@@ -229,15 +235,15 @@ static void print_limits(const sim_table *t)
 }
 
 /* Of the fastest algorithm of each size. */
-static void print_traffic(const sim_table *t)
+static void print_traffic(const sim_table *t, bool has_sites)
 {
     char size[32], name[80];
-    plan_print_traffic_header();
+    plan_print_traffic_header(has_sites);
     for (size_t k = 0; k < t->nbytes; k++) {
         const sim_row *best = fastest_of(t, k);
         if (!best) continue;
         snprintf(name, sizeof name, "%-5s %s", tool_size_text(t->bytes[k], size), best->algorithm);
-        plan_print_traffic(name, &best->traffic[k]);
+        plan_print_traffic(name, &best->traffic[k], has_sites);
     }
 }
 
@@ -274,7 +280,8 @@ static void print_table(const sim_options *o, const sim_table *t)
         puts("");
     }
     print_limits(t);
-    if (o->locality.ranks_per_numa || o->locality.ranks_per_l3) print_traffic(t);
+    const hk_tool_locality *in = &o->locality;
+    if (in->ranks_per_numa || in->ranks_per_l3 || in->sites) print_traffic(t, in->sites != NULL);
     print_reasons(t);
 }
 
@@ -308,12 +315,13 @@ static void print_cluster(const sim_options *o)
         printf("a fat tree with %u hosts and %u uplinks on each switch\n", c->hosts_per_switch,
                c->uplinks);
     else
-        puts("one switch");
+        puts(o->locality.sites ? "one switch in each site" : "one switch");
     printf(
         "links of %g GB/s with %g us; a CPU takes %g us for a message to another host, and copies "
         "it at %.2g GB/s\n",
         c->rates.link_gb_per_s, c->rates.far.latency_us, c->rates.far.message_us,
         c->rates.far.gb_per_s);
+    if (o->locality.sites) plan_print_uplinks(&c->rates);
     if (c->slow_hosts) printf("%u hosts with links of %g GB/s\n", c->slow_hosts, c->slow_gb_per_s);
     if (c->late_ranks) printf("%u ranks are %g us late\n", c->late_ranks, c->late_us);
     puts("");
@@ -330,6 +338,7 @@ static const char doc[] =
     "  hocket sim all_reduce --ranks 8,64,512,4096 --bytes 4K,1M,256M\n"
     "  hocket sim all_reduce circulant --ranks 65536 --network fat-tree:32:8\n"
     "  hocket sim all_reduce --ranks 4096 --slow 1:1 --late 1:500\n"
+    "  hocket sim all_reduce --ranks 64 --sites 16 --uplink-rate 400gbit --site-round-trip 1ms\n"
     "  hocket sim all_reduce --ranks 4096 --bytes 4K,64K,1M,16M,256M --svg > times.svg";
 
 static int run(int argc, char **argv)
