@@ -28,7 +28,7 @@ from isolation import block, block_reverse_connections, hosts, isolated, need, s
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
-    "bandwidth network rdma placement cpu_load cpu_limit slow_start"
+    "bandwidth network rdma placement cpu_load cpu_limit slow_start sites"
 ).split()
 PORT = 29500  # only on emulated hosts
 
@@ -524,6 +524,80 @@ def test_one_slow_host() -> None:
     testbed.shape(2, "50mbit", burst="32k")
     prioritize()
     on_hosts([0, 1, 2]).expect(bandwidth=r"^problem eth0 of rank 2 \(host host2\) achieves")
+
+
+def add_uplinks(site_of_host: Sequence[int], rate: str) -> None:
+    """Gives each site a bridge, and connects it to br0 by uplinkN and downlinkN."""
+    for site in set(site_of_host):
+        shell(
+            f"ip -n switch link add site{site} up type bridge; "
+            f"ip -n switch link add uplink{site} type veth peer name downlink{site}; "
+            f"ip -n switch link set uplink{site} master site{site} up; "
+            f"ip -n switch link set downlink{site} master br0 up"
+        )
+        for end in "uplink", "downlink":
+            shell(f"tc -n switch qdisc add dev {end}{site} root tbf rate {rate} burst 64k limit 2m")
+    for host, site in enumerate(site_of_host):
+        shell(f"ip -n switch link set port{host} master site{site}")
+
+
+def uplink_mbit(report: Report) -> list[float]:
+    return [float(n) for n in re.findall(r"uplink (\S+) Mbit/s", report.items["sites"]["measured"])]
+
+
+@pytest.mark.full
+@isolated
+def test_a_slow_uplink_is_not_a_slow_host() -> None:
+    sites = [0, 1, 0, 1, 2]
+    hosts(5, "200mbit")
+    add_uplinks(sites, "20mbit")
+    prioritize()
+    names = [f"export HOCKET_SITE={'zyx'[site]}" for site in sites]
+    report = on_hosts([0, 1, 2, 3, 4, 0], names, "--link-rate 200mbit")
+    report.expect().says(
+        sites=r"^ok 3 declared: z \(host0, host2\): uplink .*; y \(host1, host3\): .*; "
+        r"x \(host4\): uplink .* ms \| $",
+        bandwidth=r"eth0 of rank [0-3] ",
+    )
+    assert [mbit < 25 for mbit in uplink_mbit(report)] == [True] * 3, report
+
+
+@pytest.mark.full
+@isolated
+def test_sites_from_slurm() -> None:
+    sites = [1, 1, 1, 0, 0, 0]
+    hosts(6, "40mbit")
+    add_uplinks(sites, "100mbit")
+    prioritize()
+    slurm = "export HOCKET_SITE=auto SLURM_TOPOLOGY_ADDR_PATTERN=switch.node SLURM_TOPOLOGY_ADDR"
+    report = on_hosts(range(6), [f"{slurm}=s{site}.host{h}" for h, site in enumerate(sites)])
+    report.expect().says(sites=r"^ok 2 declared: s0 \(host3, host4, host5\): .*; s1 \(host0,")
+    assert [mbit < 110 for mbit in uplink_mbit(report)] == [True] * 2, report
+
+
+@pytest.mark.full
+@isolated
+def test_detected_sites() -> None:
+    need("unshare --net --mount ip tuntap add mode tap", "emulated hosts with a delay")
+    links = [testbed.Link(delay_ms=10, mbit=50, site=1 + host % 2) for host in range(4)]
+    testbed.create(4, links=links)
+    prioritize()
+    report = on_hosts(range(4)).says(
+        sites=r"^ok 2 detected: site 0 \(host0, host2\): uplink .*; site 1 \(host1, host3\): "
+        r".* \| set HOCKET_SITE"
+    )
+    round_trips = re.findall(r"round trip (\S+) ms", report.items["sites"]["measured"])
+    assert [float(ms) >= 40 for ms in round_trips] == [True] * 2, report
+
+
+@pytest.mark.full
+@isolated
+def test_more_sites_than_fit_in_the_report() -> None:
+    """Mock: the hosts, which share this machine."""
+    names = (f"HOCKET_HOST_KEY=h{r} HOCKET_SITE={'rack' * 12}{r // 2}" for r in range(12))
+    by_hand(*(f"export {name}" for name in names)).says(
+        sites=r"^ok 6 declared: (rack)+0 \(.*; and \d more"
+    )
 
 
 @pytest.mark.full

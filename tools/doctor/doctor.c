@@ -60,7 +60,8 @@ static const tool_option options[] = {
 
 static const char doc[] =
     "Answers a tuning checklist, with the measured value and a remedy for each item. Start it in "
-    "place of your program to check hosts, limits and network, or give it the folder of a trace."
+    "place of your program to check hosts, limits, network and the uplinks of sites, or give it "
+    "the folder of a trace."
     "\vThe exit code is 1 if it finds a problem. HOCKET_INIT_TIMEOUT bounds the wait for other "
     "ranks. docs/troubleshooting/doctor.md lists the checks.\n\n"
     "Examples:\n"
@@ -136,6 +137,7 @@ static void examine(doctor_job *job, const doctor_version *version)
     job->facts = tool_alloc(ranks * sizeof *job->facts);
     job->results = tool_alloc(ranks * sizeof *job->results);
     job->hosts = tool_alloc(ranks * sizeof *job->hosts);
+    job->sites = tool_alloc(ranks * sizeof *job->sites);
     if (!doctor_all_gather(job, &facts, job->facts, sizeof facts)) return;
     doctor_accept_facts(job);
     doctor_probe(job);

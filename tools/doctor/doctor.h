@@ -71,7 +71,15 @@ typedef struct doctor_host {
     /* The second best probe of its link, and the best; 0: none. A rank that is descheduled at the
      * start of a probe finds the data already there, so the best one can be far too high. */
     uint32_t mb_per_s, best_mb_per_s;
+    uint32_t site; /* its index in doctor_job.sites */
 } doctor_host;
+
+typedef struct doctor_site {
+    hk_tool_site id;
+    uint32_t hosts;
+    double mb_per_s;        /* from its hosts to those of the other sites; 0: not measured */
+    uint32_t round_trip_us; /* to the next site */
+} doctor_site;
 
 typedef struct doctor_job {
     hk_tool_bootstrap *bootstrap;
@@ -81,7 +89,8 @@ typedef struct doctor_job {
     doctor_facts *facts;
     doctor_result *results; /* of the connection probe */
     doctor_host *hosts;
-    uint32_t nhosts;
+    doctor_site *sites;
+    uint32_t nhosts, nsites;        /* no sites: all hosts form one, or each does */
     uint32_t cpu_wait_percent;      /* of the busiest host, in the least disturbed link probe */
     uint32_t round_trip_us;         /* the longest between hosts; 0: not measured */
     uint32_t other_networks;        /* that all hosts have, and that were probed */
@@ -124,6 +133,12 @@ void doctor_measure_load(doctor_job *, doctor_facts *); /* in doctor_load.c */
 void doctor_measure_threads(doctor_job *, hk_comm *);   /* in doctor_threads.c */
 void doctor_probe(doctor_job *);
 
+/* ---- doctor_uplinks.c. All ranks call these */
+/* Takes the communicator's sites, unless the job has some. Returns whether both have sites. */
+bool doctor_read_sites(doctor_job *, hk_comm *);
+/* Returns false if the communicator has failed. */
+bool doctor_measure_uplinks(doctor_job *, hk_comm *);
+
 /* ---- The checks: each appends one item */
 void doctor_check_versions(const doctor_job *, checklist *);
 void doctor_check_cpu_quota(const doctor_job *, checklist *);
@@ -140,6 +155,7 @@ void doctor_check_rdma(const doctor_job *, checklist *);
 void doctor_check_placement(const doctor_job *, checklist *);
 void doctor_check_cpu_limit(const doctor_job *, checklist *);
 void doctor_check_slow_start(const doctor_job *, checklist *);
+void doctor_check_sites(const doctor_job *, checklist *);
 /* Appends all items. Those whose input is missing are skipped. */
 void doctor_checklist(const doctor_job *, checklist *);
 /* Returns whether `bandwidth` has a problem that no measurement can change. */

@@ -126,6 +126,7 @@ void doctor_checklist(const doctor_job *job, checklist *list)
         {"cpu_load", doctor_check_cpu_load},
         {"cpu_limit", doctor_check_cpu_limit},
         {"slow_start", doctor_check_slow_start},
+        {"sites", doctor_check_sites},
     };
     const char *failed = doctor_version_refused(job) ? "versions" : "reachability";
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {

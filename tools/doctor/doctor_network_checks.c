@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Checks what connects the hosts: reachability, link rates, and unused networks and RDMA ports. */
+ * Checks what connects the hosts: reachability, link rates, sites, and unused networks and RDMA
+ * ports. */
 #include "doctor.h"
 
+#include <stdarg.h>
 #include <string.h>
 
 enum {
@@ -125,10 +127,17 @@ static doctor_text link_text(const doctor_job *job, const doctor_host *host)
     return text;
 }
 
-static const char slow_link[] = "check the path for a slower hop, other traffic, packet loss "
+static const char slow_link[] = "check the path for a slower hop, such as a rack's uplink "
+                                "(HOCKET_SITE), for other traffic, packet loss "
                                 "(`ip -s link`), shaping (`tc qdisc`, HOCKET_PACE) and encryption "
                                 "(HOCKET_SECURITY). If the rate is what it should be, compress: "
                                 "docs/guides/slow-networks.md";
+
+/* Links are probed within each site. A host that is alone there has the rate of another. */
+static bool is_probed(const doctor_job *job, const doctor_host *host)
+{
+    return !job->nsites || job->sites[host->site].hosts > 1;
+}
 
 /* Reports a host whose link is slower than that of another, by nominal or by measured rates. */
 static bool report_slow_host(const doctor_job *job, bool nominal, checklist *list)
@@ -137,6 +146,7 @@ static bool report_slow_host(const doctor_job *job, bool nominal, checklist *lis
     double low = 0, high = 0;
     for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
         const double rate = nominal ? nominal_of(job, host) : host->mb_per_s;
+        if (!nominal && !is_probed(job, host)) continue;
         if (rate > 0 && (!slowest || rate < low)) {
             slowest = host;
             low = rate;
@@ -168,7 +178,8 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
     double share = 0;
     for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
         const double nominal = nominal_of(job, host);
-        if (host->mb_per_s < slowest->mb_per_s) slowest = host;
+        if (!is_probed(job, host)) continue;
+        if (host->mb_per_s < slowest->mb_per_s || !is_probed(job, slowest)) slowest = host;
         if (nominal <= 0 || (worst && capacity_of(job, host) / nominal >= share)) continue;
         worst = host;
         share = capacity_of(job, host) / nominal;
@@ -259,6 +270,75 @@ void doctor_check_slow_start(const doctor_job *job, checklist *list)
     }
     checklist_add(list, "slow_start", CHECKLIST_OK,
                   "all hosts have slow start after a pause turned off, or default to BBR");
+}
+
+/* ---- Sites */
+
+__attribute__((format(printf, 2, 3))) static void add_text(char text[CHECKLIST_TEXT],
+                                                           const char *format, ...)
+{
+    const size_t used = strlen(text);
+    va_list args;
+    va_start(args, format);
+    vsnprintf(text + used, CHECKLIST_TEXT - used, format, args);
+    va_end(args);
+}
+
+/* Appends "rack0 (a, b): uplink 96 Mbit/s, round trip 4.1 ms". */
+static void describe_site(const doctor_job *job, uint32_t s, char text[CHECKLIST_TEXT])
+{
+    const doctor_site *site = &job->sites[s];
+    uint32_t named = 0;
+    if (*site->id.name)
+        add_text(text, "%s", site->id.name);
+    else
+        add_text(text, "site %u", s);
+    for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
+        if (host->site != s || named == DOCTOR_NAMED || (named && strlen(text) > 80)) continue;
+        add_text(text, "%s%s", named++ ? ", " : " (", job->versions[host->leader].host);
+    }
+    if (named < site->hosts) add_text(text, " and %u more", site->hosts - named);
+    add_text(text, ")");
+    if (site->mb_per_s > 0)
+        add_text(text, ": uplink %s, round trip %.*f ms", doctor_rate_text(site->mb_per_s).s,
+                 site->round_trip_us < 1000 ? 3 : 1, site->round_trip_us / 1e3);
+}
+
+void doctor_check_sites(const doctor_job *job, checklist *list)
+{
+    if (!job->nsites) {
+        checklist_add(list, "sites", CHECKLIST_SKIPPED, "%s",
+                      job->nhosts == 1 ? "the job has one host"
+                      : doctor_failed(job, job->results)
+                          ? "the hosts are not connected"
+                          : "no groups of hosts are declared (HOCKET_SITE) or were detected");
+        return;
+    }
+    enum { ENDING_BYTES = 128 };
+    const bool is_declared = job->sites->id.is_declared;
+    checklist_item *item = checklist_add(list, "sites", CHECKLIST_OK, "%u %s", job->nsites,
+                                         is_declared ? "declared" : "detected");
+    uint32_t listed = 0, slowest = 0;
+    for (uint32_t s = 0; s < job->nsites; s++) {
+        char text[CHECKLIST_TEXT] = "";
+        describe_site(job, s, text);
+        if (job->sites[s].mb_per_s < job->sites[slowest].mb_per_s) slowest = s;
+        if (listed == s && strlen(item->measured) + strlen(text) + ENDING_BYTES < CHECKLIST_TEXT)
+            add_text(item->measured, "%s %s", listed++ ? ";" : ":", text);
+    }
+    if (listed < job->nsites) add_text(item->measured, "; and %u more", job->nsites - listed);
+    if (job->sites[slowest].mb_per_s <= 0) {
+        add_text(item->measured, "; not all uplinks were measured");
+    } else if (slowest >= listed) {
+        add_text(item->measured, "; the slowest uplink has %s",
+                 doctor_rate_text(job->sites[slowest].mb_per_s).s);
+        if (*job->sites[slowest].id.name)
+            add_text(item->measured, " (%s)", job->sites[slowest].id.name);
+    }
+    if (!is_declared)
+        checklist_remedy(item, "set HOCKET_SITE on all ranks, to auto or to the name of each "
+                               "host's site. Sums then cross each uplink once, and their bits "
+                               "depend on the sites");
 }
 
 /* ---- RDMA */

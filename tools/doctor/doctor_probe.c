@@ -178,6 +178,7 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
     ok = ok && agree(job, &own, all);
     if (ok) reduce(job, comm, &own);
     ok = ok && agree(job, &own, all);
+    if (ok) doctor_read_sites(job, comm); /* without round trips: only declared ones */
     if (ok && all == job->results && job->nhosts > 1 && !job->facts->process.rdma)
         ok = test_loss(job, comm, buffers, &own, all);
     destroy(comm, ok);
@@ -214,8 +215,11 @@ static uint32_t measure(doctor_job *job, bool record)
         if (record && result->routes.round_trip_us > job->round_trip_us)
             job->round_trip_us = result->routes.round_trip_us;
     }
-    if (ok && record && !job->busiest.threads) doctor_measure_threads(job, comm);
-    destroy(comm, ok);
+    bool is_usable = ok;
+    if (ok && record && doctor_read_sites(job, comm) && job->sites->mb_per_s <= 0)
+        is_usable = doctor_measure_uplinks(job, comm);
+    if (is_usable && record && !job->busiest.threads) doctor_measure_threads(job, comm);
+    destroy(comm, is_usable);
     if (ok && record && busiest < job->cpu_wait_percent) job->cpu_wait_percent = busiest;
     free(all);
     return slowest;

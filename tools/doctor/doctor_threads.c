@@ -62,6 +62,8 @@ void doctor_measure_threads(doctor_job *job, hk_comm *comm)
     if (doctor_slowest_mb_per_s(job) < SLOW_MB_PER_S ||
         job->round_trip_us >= DOCTOR_LONG_ROUND_TRIP_US)
         return;
+    for (uint32_t s = 0; s < job->nsites; s++)
+        if (job->sites[s].mb_per_s < SLOW_MB_PER_S) return;
     void *data = tool_alloc(BYTES);
     doctor_thread_load own = measure(comm, data), *all = tool_alloc(job->self.ranks * sizeof own);
     const bool is_gathered = doctor_all_gather(job, &own, all, sizeof own);
