@@ -111,6 +111,7 @@ static hk_status write_one(scribe *w, uint32_t rank, hki_schedule *to)
     for (uint32_t i = 0; i < p->nsteps; i++) {
         const uint32_t first = to->n;
         add_step(w, &p->steps[i], to);
+        if (w->algo->traits & HKI_BY_SITE) continue; /* its messages are single blocks */
         if (first && first < to->n) join(p, &p->steps[i - 1], &p->steps[i], to, first);
     }
     return HK_OK;
