@@ -10,7 +10,8 @@ typedef struct block_tree {
     uint32_t owner;
     uint32_t rail; /* selects the agents of the other sites and hosts */
     uint32_t position[LEVELS];
-    hki_slice sum; /* so far */
+    hki_slice sum;  /* so far */
+    hki_slice kept; /* the first of the messages that wait in TEMP */
 } block_tree;
 
 typedef struct forest {
@@ -178,22 +179,46 @@ static hki_slice room_for_sum(const forest *f, uint32_t b)
     return hki_blocks_of(HKI_OUT, hki_ops[c->op].out.is == HKI_BLOCK ? 0 : b, 1);
 }
 
-/* All ranks take the blocks in the same order. So a reduction that waits for several messages
+/* In a star of hosts or sites, each one sends to its i-th predecessor in turn i, so that no link
+ * has two senders. The messages of all but the last turn are kept in TEMP. Returns their number. */
+static uint32_t keep_messages(const forest *f, tree_level level)
+{
+    const uint32_t turns = level == RANKS || is_chain(f, level) || f->blocks == 1
+                               ? 0
+                               : (uint32_t)hki_max(f->size[level], 2) - 2;
+    for (block_tree *t = f->tree; t < f->tree + f->blocks; t++)
+        for (uint32_t i = 0; i < turns && is_agent(t, level) && !t->position[level]; i++) {
+            const hki_slice at = hki_plan_temp(f->plan, t->sum);
+            if (!i) t->kept = at;
+        }
+    for (uint32_t turn = 1; turn <= turns; turn++) {
+        for (const block_tree *t = f->tree; t < f->tree + f->blocks; t++)
+            if (is_agent(t, level) && t->position[level] == turn)
+                hki_plan_send(f->plan, rank_at(f, t, level, 0), t->sum);
+        for (const block_tree *t = f->tree; t < f->tree + f->blocks; t++)
+            if (is_agent(t, level) && !t->position[level])
+                hki_plan_recv(f->plan, rank_at(f, t, level, turn), hki_sub(t->kept, turn - 1, 1));
+    }
+    return turns;
+}
+
+/* All ranks take the blocks in the same order. So reductions that read messages in their slots
  * cannot wait in a circle, however few slots there are. */
 static void reduce_level(const forest *f, tree_level level)
 {
     uint32_t children[f->size[level]];
     hki_slice src[f->size[level]];
+    const uint32_t kept = keep_messages(f, level);
     for (uint32_t round = rounds_of(f, level); round-- > 0;) {
         for (uint32_t b = 0; b < f->blocks; b++) {
             block_tree *t = &f->tree[b];
-            if (is_child(f, t, level, round))
+            if (is_child(f, t, level, round) && t->position[level] > kept)
                 hki_plan_send(f->plan, rank_at(f, t, level, round), t->sum);
             const uint32_t n = list_children(f, t, level, round, children);
             if (!n) continue;
             src[0] = t->sum;
             for (uint32_t i = 0; i < n; i++)
-                src[i + 1] = hki_from(children[i]);
+                src[i + 1] = i < kept ? hki_sub(t->kept, i, 1) : hki_from(children[i]);
             t->sum = room_for_sum(f, b);
             hki_plan_reduce(f->plan, t->sum, src, n + 1);
         }
