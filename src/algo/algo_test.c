@@ -198,13 +198,8 @@ static void test_numa_nodes_and_l3_groups(void **state)
 static uint64_t crossing_elems(const hki_layout *l)
 {
     uint64_t elems = 0;
-    for (uint32_t r = 0; r < l->ranks; r++) {
-        const hki_plan *p = plans.at[r];
-        for (const hki_step *s = p->steps; s < p->steps + p->nsteps; s++)
-            for (uint32_t k = 0; s->kind < HKI_STEP_POST && k < s->nto; k++)
-                if (hki_layout_separates_sites(l, r, p->peers[s->to + k]))
-                    elems += hki_slice_elems(p, s->slice);
-    }
+    for (uint32_t r = 0; r < l->ranks; r++)
+        elems += hki_plan_sent_to_other_sites(plans.at[r]);
     return elems;
 }
 

@@ -122,18 +122,6 @@ void hki_layout_set_sites(hki_layout *l, const uint32_t *id, bool is_declared)
     l->sites = sites->hosts > 1 && sites->hosts < l->hosts ? sites : NULL;
 }
 
-double hki_layout_crossings(const hki_layout *l, bool by_ring)
-{
-    const hki_layout *sites = l->sites;
-    const uint32_t n = l->hosts;
-    uint64_t parts = 0;
-    for (uint32_t h = 0; h < n; h++) {
-        const uint32_t site = sites->host[h], size = sites->first[site + 1] - sites->first[site];
-        parts += !by_ring ? n - size : hki_layout_separates(sites, h, (h + 1) % n) ? n - 1 : 0;
-    }
-    return (double)parts / n;
-}
-
 /* ---- Rates */
 
 /* A host that owns the part x of a vector of n bytes sends (1 - x) n of sums to other hosts and

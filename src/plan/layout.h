@@ -60,9 +60,6 @@ void hki_layout_set_rates(hki_layout *, const uint32_t *rate);
 void hki_layout_set_locality(hki_layout *, const uint32_t *node, const uint32_t *l3);
 /* Sets each host's site. */
 void hki_layout_set_sites(hki_layout *, const uint32_t *id, bool is_declared);
-/* Returns how many vectors cross the uplinks, if one is summed around a ring of the hosts, or if
- * each host sends each other one a part. The layout has sites. */
-double hki_layout_crossings(const hki_layout *, bool by_ring);
 /* Fills id[] by rank, such that each group has `size` consecutive ranks of a host; 0: all. */
 void hki_layout_group_ids(const hki_layout *, uint32_t size, uint32_t *id);
 /* Reads what follows "sites", for up to HKI_LAYOUT_RANKS hosts. Returns false if it is wrong. */

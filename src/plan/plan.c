@@ -323,3 +323,13 @@ bool hki_step_receives_from(const hki_plan *plan, const hki_step *s, uint32_t pe
     }
     return false;
 }
+
+uint64_t hki_plan_sent_to_other_sites(const hki_plan *p)
+{
+    uint64_t elems = 0;
+    for (const hki_step *s = p->steps; s < p->steps + p->nsteps; s++)
+        for (uint32_t k = 0; s->kind < HKI_STEP_POST && k < s->nto; k++)
+            if (hki_layout_separates_sites(p->call.layout, p->call.rank, p->peers[s->to + k]))
+                elems += hki_slice_elems(p, s->slice);
+    return elems;
+}

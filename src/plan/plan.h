@@ -175,11 +175,10 @@ void hki_plan_scale(hki_plan *);
  * it (in place): what it receives was sent after that rank had read what was sent. Only then may
  * such a block be lent: a wait for its reader cannot be a circle. */
 void hki_plan_lend_safe(hki_plan *);
-/* Ends a round of messages between hosts. On high-latency links, later steps form the next stage of
- * the pipeline. All ranks call it equally often, and never between the two ends of a message. */
-void hki_plan_end_round(hki_plan *);
-/* Does the same at any latency, for a round that takes much longer than the others. */
+/* Makes later steps the next stage of the pipeline. All ranks call it equally often, and never
+ * between the two ends of a message. */
 void hki_plan_end_stage(hki_plan *);
+void hki_plan_end_round(hki_plan *); /* between hosts: ends the stage, if the latency is high */
 /* Tokens move no bytes and take part in hazards: post reads token t, await writes it. */
 void hki_plan_post(hki_plan *, uint32_t token, uint32_t peer);
 void hki_plan_await(hki_plan *, uint32_t token, uint32_t peer);
@@ -236,5 +235,6 @@ static inline bool hki_slice_equal(hki_slice a, hki_slice b)
 size_t hki_plan_chunk(const hki_plan *, size_t slot_bytes);
 /* Payload messages and elements this rank sends. */
 void hki_plan_sent(const hki_plan *, uint64_t *messages, uint64_t *elems);
+uint64_t hki_plan_sent_to_other_sites(const hki_plan *); /* elements; the call has a layout */
 
 #endif

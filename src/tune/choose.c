@@ -3,6 +3,7 @@
 
 #include "algo/order.h"
 #include "algo/sites.h"
+#include "tune/crossings.h"
 #include "tune/predict.h"
 #include "tune/window.h"
 
@@ -411,18 +412,6 @@ static const hki_algo *if_it_suits(const char *name, const hki_call *c, hki_wish
     return a && suits(a, c, wish, strict) && hki_order_matches(a, c) ? a : NULL;
 }
 
-/* For a sum whose bits must not depend on the sites. Its results still cross each uplink once. */
-static const hki_algo *by_crossings(const hki_call *c, hki_wish wish, bool strict)
-{
-    const hki_layout *l = c->layout;
-    const bool by_host = hki_layout_hierarchical(l);
-    const hki_algo *ring = if_it_suits(by_host ? "hierarchical_ring" : "ring", c, wish, strict);
-    if (ring && hki_layout_crossings(l, true) <= hki_layout_crossings(l, false)) return ring;
-    const hki_algo *direct = if_it_suits(by_host ? "hierarchical_direct" : "direct", c, wish,
-                                         strict);
-    return direct && l->hosts <= HKI_DIRECT_PEERS ? direct : ring;
-}
-
 /* With declared sites, the choice does not depend on the links, so neither do the bits. */
 static const hki_algo *by_sites(const hki_call *c, hki_wish wish, bool strict)
 {
@@ -436,19 +425,44 @@ static const hki_algo *by_sites(const hki_call *c, hki_wish wish, bool strict)
     if (!a && is_large && uses_sites) a = if_it_suits("site_ring", c, wish, strict);
     if (!a && uses_sites && (is_large || l->declares_sites || hki_layout_has_high_latency(l)))
         a = if_it_suits("site_direct", c, wish, strict);
-    return !a && is_large && !hki_op_rooted(c->op) ? by_crossings(c, wish, strict) : a;
+    return a;
+}
+
+/* For a large sum whose bits must not depend on the sites. Returns the algorithm with those bits
+ * that crosses the uplinks least, or NULL without memory. */
+static const hki_algo *by_crossings(const hki_call *c, const hki_algo *usual, hki_wish wish,
+                                    bool strict)
+{
+    const hki_layout *l = c->layout;
+    if (!l || !l->sites || l->hosts > HKI_DIRECT_PEERS || hki_choice_bytes(c) <= SMALL_SITE_BYTES ||
+        !hki_op_reduces(c->op) || hki_op_scans(c->op))
+        return usual;
+    const bool by_host = hki_layout_hierarchical(l);
+    const hki_algo *const candidates[] = {
+        usual, c->reference, if_it_suits(by_host ? "hierarchical_ring" : "ring", c, wish, strict),
+        if_it_suits(by_host ? "hierarchical_direct" : "direct", c, wish, strict)};
+    const hki_algo *best = NULL;
+    uint64_t least = UINT64_MAX;
+    for (size_t i = 0; i < HKI_COUNT(candidates); i++) {
+        if (!candidates[i] || candidates[i] == best) continue;
+        const uint64_t crossings = hki_crossings(candidates[i], c, l->declares_sites);
+        if (!crossings) return NULL; /* ranks must not choose differently */
+        if (crossings < least) best = candidates[i];
+        least = hki_min(least, crossings);
+    }
+    return best;
 }
 
 double hki_site_gain(const hki_algo *a, const hki_call *c, hki_wish wish, bool strict)
 {
     const hki_layout *l = c->layout;
-    if (!l || !l->sites || l->declares_sites || hki_choice_bytes(c) <= SMALL_SITE_BYTES) return 0;
-    if (hki_sites_of(c) || (wish < HKI_WISH_NOT && hki_wish_at(wish, 0)) ||
-        !if_it_suits("site_direct", c, wish, strict))
-        return 1;
-    const bool by_ring = a->order == HKI_ORDER_RING || a->order == HKI_ORDER_CHAIN;
-    const double gain = hki_layout_crossings(l, by_ring) / (l->sites->hosts - 1);
-    return c->op == HKI_ALL_REDUCE && !c->codec ? (gain + 1) / 2 : gain;
+    if (!l || !l->sites || l->declares_sites || l->hosts > HKI_CROSSINGS_HOSTS ||
+        hki_choice_bytes(c) <= SMALL_SITE_BYTES)
+        return 0;
+    const hki_algo *declared = if_it_suits("site_direct", c, wish, strict);
+    if (!declared || hki_sites_of(c) || (wish < HKI_WISH_NOT && hki_wish_at(wish, 0))) return 1;
+    const uint64_t least = hki_crossings(declared, c, true);
+    return least ? (double)hki_crossings(a, c, false) / (double)least : 0;
 }
 
 static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wish, bool strict)
@@ -506,7 +520,12 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
         if (able(*algo, c, strict)) return HK_OK;
     const hki_algo *a = by_measurement(tuned, c, where, wish, strict);
     if (!a) a = by_sites(c, wish, strict);
+    const bool is_decided = a || forced;
     if (!a) a = by_rules(c, where, wish, strict);
+    if (a && !is_decided && !(a = by_crossings(c, a, wish, strict))) {
+        *algo = NULL;
+        return HK_NO_MEMORY;
+    }
     if (!a) a = first_able(c, wish, strict);
     *algo = forced ? NULL : a;
     if (*algo && predicts(c) && hki_choice_bytes(c) >= PREDICTED_BYTES) {

@@ -105,6 +105,8 @@ static void test_sums_cross_undeclared_uplinks_as_seldom_as_their_order_allows(v
         assert_string_equal(chosen_for(interleaved, 0, ops[i], HK_F32, 8 << 20), "direct");
         assert_string_equal(chosen_for(interleaved, 0, ops[i], HK_I32, 8 << 20), "site_ring");
     }
+    /* Its longer skips stay within these sites. */
+    assert_string_equal(chosen_for(interleaved, 0, HKI_ALL_REDUCE, HK_F32, 512 << 10), "circulant");
 }
 
 static void test_limits_follow_rate_and_latency(void **state)

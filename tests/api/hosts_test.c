@@ -4,6 +4,7 @@
  * algorithm that knows hosts and by the one that is chosen, in place and not. The checker also
  * proves that all ranks get the same bits. HOCKET_TEST_SEED repeats a failure. */
 #include "algo/plans_test.h"
+#include "algo/sites.h"
 #include "plan/check.h"
 #include "tune/choose.h"
 #include "test.h"
@@ -40,6 +41,9 @@ static uint64_t link_bound(const hki_algo *a, const hki_call *c)
     if (!(a->traits & HKI_BY_HOST) || c->layout->rate || hki_op_has_counts(c->op) ||
         !strcmp(a->name, "leaders"))
         return UINT64_MAX;
+    const bool is_short = c->op == HKI_ALL_REDUCE && hki_sites_parts(c) == 1; /* as with leaders */
+    if ((a->traits & HKI_BY_SITE) && is_short) return UINT64_MAX;
+    if ((a->traits & HKI_REDUCES_PER_LEVEL) && c->op != HKI_ALL_REDUCE) return UINT64_MAX;
     if (c->op == HKI_ALL_REDUCE) return 2 * (hosts - 1) * (n / hosts + rounding);
     if (c->op == HKI_BROADCAST || c->op == HKI_REDUCE) return n;
     return a->traits & HKI_REDUCES_TWICE ? UINT64_MAX : c->ranks * n;

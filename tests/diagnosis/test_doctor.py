@@ -526,21 +526,6 @@ def test_one_slow_host() -> None:
     on_hosts([0, 1, 2]).expect(bandwidth=r"^problem eth0 of rank 2 \(host host2\) achieves")
 
 
-def add_uplinks(site_of_host: Sequence[int], rate: str) -> None:
-    """Gives each site a bridge, and connects it to br0 by uplinkN and downlinkN."""
-    for site in set(site_of_host):
-        shell(
-            f"ip -n switch link add site{site} up type bridge; "
-            f"ip -n switch link add uplink{site} type veth peer name downlink{site}; "
-            f"ip -n switch link set uplink{site} master site{site} up; "
-            f"ip -n switch link set downlink{site} master br0 up"
-        )
-        for end in "uplink", "downlink":
-            shell(f"tc -n switch qdisc add dev {end}{site} root tbf rate {rate} burst 64k limit 2m")
-    for host, site in enumerate(site_of_host):
-        shell(f"ip -n switch link set port{host} master site{site}")
-
-
 def uplink_mbit(report: Report) -> list[float]:
     return [float(n) for n in re.findall(r"uplink (\S+) Mbit/s", report.items["sites"]["measured"])]
 
@@ -550,7 +535,7 @@ def uplink_mbit(report: Report) -> list[float]:
 def test_a_slow_uplink_is_not_a_slow_host() -> None:
     sites = [0, 1, 0, 1, 2]
     hosts(5, "200mbit")
-    add_uplinks(sites, "20mbit")
+    testbed.add_uplinks(sites, "20mbit")
     prioritize()
     names = [f"export HOCKET_SITE={'zyx'[site]}" for site in sites]
     report = on_hosts([0, 1, 2, 3, 4, 0], names, "--link-rate 200mbit")
@@ -567,7 +552,7 @@ def test_a_slow_uplink_is_not_a_slow_host() -> None:
 def test_sites_from_slurm() -> None:
     sites = [1, 1, 1, 0, 0, 0]
     hosts(6, "40mbit")
-    add_uplinks(sites, "100mbit")
+    testbed.add_uplinks(sites, "100mbit")
     prioritize()
     slurm = "export HOCKET_SITE=auto SLURM_TOPOLOGY_ADDR_PATTERN=switch.node SLURM_TOPOLOGY_ADDR"
     report = on_hosts(range(6), [f"{slurm}=s{site}.host{h}" for h, site in enumerate(sites)])

@@ -65,7 +65,7 @@ def test_no_placement_is_better(tmp_path: Path, sites: str, script: list[str]) -
 
 
 def test_undeclared_sites(tmp_path: Path) -> None:
-    checks = check(tmp_path, "abababab", sums((["01234567"], LARGE)), SLURM)
+    checks = check(tmp_path, "aaaabbbb", sums((["01234567"], LARGE)), SLURM)
     expect(checks, "sites", "problem", "2 sites were detected", "set HOCKET_SITE=auto")
     expect(checks, "topology", "ok", "1.00 times the uplink traffic")
 
