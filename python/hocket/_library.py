@@ -41,6 +41,12 @@ class Config(ctypes.Structure):
     ]
 
 
+class Site(ctypes.Structure):
+    """hk_tool_site."""
+
+    _fields_ = [("number", ctypes.c_uint32), ("is_declared", c_int), ("name", ctypes.c_char * 64)]
+
+
 class Options(ctypes.Structure):
     """hk_options. Read during the call, except what ``source`` and ``residual`` point to."""
 
@@ -127,6 +133,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
     "hk_tool_routes_read": (None, [_P, _P]),
     "hk_tool_host_of": (c_int, [_P, c_int]),
+    "hk_tool_site_of": (ctypes.c_uint32, [_P, c_int, _P]),
     "hk_tool_codec": (c_char_p, [_P, c_char_p, c_char_p, _P]),
     "hk_last_error": (c_char_p, [_P]),
     "hk_op_premul_sum": (_I, [ctypes.c_double, _P]),

@@ -128,7 +128,7 @@ HK_API int hk_tool_host_of(hk_comm *comm, int rank)
     return (uint32_t)rank < comm->layout->ranks ? (int)comm->layout->host[rank] : -1;
 }
 
-uint32_t hk_tool_site_of(hk_comm *comm, int rank, hk_tool_site *site)
+HK_API uint32_t hk_tool_site_of(hk_comm *comm, int rank, hk_tool_site *site)
 {
     const hki_layout *l = comm->layout;
     if (!l->sites || (uint32_t)rank >= l->ranks) return 0;

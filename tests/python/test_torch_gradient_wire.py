@@ -269,6 +269,8 @@ def test_fp8_rounds_as_pytorch_does(tmp_path: Path) -> None:
         ("abcdef", "fp8", "hocket", "python", "GRADIENT_WIRE=fp8"),
         ("aaaabbbb", "fp8", "hocket", BACKEND, "GRADIENT_WIRE=fp8 OPTIMIZE=1"),
         ("abab", "off", "hocket", BACKEND, ""),
+        ("abcdef", "off", "gloo", BACKEND, "GRADIENT_WIRE=fp8 SITE=a,a,a,b,b,b"),
+        ("abcdef", "fp8", "hocket", BACKEND, "GRADIENT_WIRE=fp8 SITE=a,a,b,b,b,b"),
     ],
 )
 def test_tensor_parallel_replicas_stay_equal(tmp_path, hosts, wire, name, backend, more) -> None:

@@ -80,8 +80,8 @@ typedef struct hk_tool_site {
     char name[64];   /* "": only round trips show it */
 } hk_tool_site;
 /* Fills the site of a rank, and returns how many sites there are. Returns 0 if there is one, or one
- * for each host, or no such rank. Not exported. */
-uint32_t hk_tool_site_of(hk_comm *, int rank, hk_tool_site *);
+ * for each host, or no such rank. */
+HK_API uint32_t hk_tool_site_of(hk_comm *, int rank, hk_tool_site *);
 /* Writes "rank N at ADDRESS port P (ERROR). REMEDY" of a failed dial, or "". Not exported. */
 #define HK_TOOL_DIAL_BYTES 328
 void hk_tool_failed_dial(hk_comm *, char text[HK_TOOL_DIAL_BYTES]);

@@ -8,17 +8,19 @@ because siblings may also run different programs, as pipeline stages do.
 
 from __future__ import annotations
 
+import ctypes
 from collections.abc import Sequence
 from typing import Any
 
 import torch
 import torch.distributed as dist
 
+from ..._library import Site
 from ..._weak import WeakTable
 from ..backend._group import _backend_for, all_backends
 
 RANK_ORDER = "direct"  # an algorithm whose bits depend on neither placement nor offset
-UNLIKE = "other groups may have replicas of them, and are placed differently on the hosts"
+UNLIKE = "other groups may have replicas of them, and are placed differently on the hosts or sites"
 
 _is_unlike = WeakTable()  # by communicator
 
@@ -29,9 +31,20 @@ def has_siblings(backend: Any) -> bool:
     return 2 * backend.size() <= dist.get_world_size() and backend in all_backends()
 
 
-def _placements_differ(ranks: list[int], hosts: Sequence[int]) -> bool:
+def _declared_site(handle: Any, rank: int) -> int:
+    site = Site()
+    has_sites = handle.lib.hold.hk_tool_site_of(handle.at, rank, ctypes.addressof(site))
+    return int(site.number) if has_sites and site.is_declared else 0
+
+
+def _shape(hosts: list[int], sites: list[int]) -> tuple[int, ...]:
+    """Plans number hosts by their lowest rank, but sites in the job's order."""
+    return (*map(hosts.index, hosts), *map(sorted(set(sites)).index, sites))
+
+
+def _placements_differ(ranks: list[int], hosts: Sequence[int], sites: Sequence[int]) -> bool:
     """Siblings are taken to be shifted copies of ``ranks``, as in a device mesh."""
-    if len(set(hosts)) in (1, len(hosts)):
+    if len(set(hosts)) in (1, len(hosts)) and not any(sites):
         return False
     free, lowest, siblings = set(range(len(hosts))), min(ranks), []
     while len(free) >= len(ranks):
@@ -40,8 +53,8 @@ def _placements_differ(ranks: list[int], hosts: Sequence[int]) -> bool:
         if not free.issuperset(siblings[-1]):
             return True
         free.difference_update(siblings[-1])
-    placements = [[hosts[rank] for rank in sibling] for sibling in siblings]
-    return ranks not in siblings or len({tuple(map(p.index, p)) for p in placements}) > 1
+    shapes = {_shape([hosts[r] for r in group], [sites[r] for r in group]) for group in siblings}
+    return ranks not in siblings or len(shapes) > 1
 
 
 def are_placed_differently(backend: Any) -> bool:
@@ -50,6 +63,7 @@ def are_placed_differently(backend: Any) -> bool:
         return False
     if backend._handle not in _is_unlike and (handle := world._handle).at:
         hosts = [handle.lib.hold.hk_tool_host_of(handle.at, rank) for rank in range(handle.ranks)]
+        sites = [_declared_site(handle, rank) for rank in range(handle.ranks)]
         ranks = backend._members or list(range(backend.size()))
-        _is_unlike.add(backend._handle, _placements_differ(ranks, hosts))
+        _is_unlike.add(backend._handle, _placements_differ(ranks, hosts, sites))
     return bool(_is_unlike.get(backend._handle))
