@@ -233,8 +233,11 @@ size_t hki_usual_slot_bytes(hki_where where)
     return where & LOCAL ? KIB(64) : where == HKI_REMOTE ? KIB(512) : KIB(256);
 }
 
-/* Returns whether every round is expensive. */
-static bool is_distant(const hki_layout *l) { return l->latency_ns >= DISTANT_NS && !l->sites; }
+/* Returns whether rounds cost more than what a ring saves on uplinks. */
+static bool is_distant(const hki_layout *l)
+{
+    return l->latency_ns >= DISTANT_NS && !(l->sites && l->sites->most + 1 < l->hosts);
+}
 
 /* Returns rate times latency of high-latency links. The limits keep each SCALED reduction within
  * the sizes of the rules after it. */
