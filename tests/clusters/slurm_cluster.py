@@ -43,7 +43,7 @@ PartitionName=all Nodes=ALL Default=YES MaxTime=10 State=UP
 class Slurm:
     """Starts the daemons, or exits with 77. Then Slurm's commands work in `nodes.run`."""
 
-    def __init__(self, nodes: Nodes) -> None:
+    def __init__(self, nodes: Nodes, topology: str = "") -> None:
         if not shutil.which("slurmctld"):
             print("SKIP: Slurm is not installed: run scripts/setup clusters")
             sys.exit(77)
@@ -54,7 +54,9 @@ class Slurm:
         key, configuration = folder / "munge.key", folder / "slurm.conf"
         key.touch(0o600)
         key.write_bytes(os.urandom(128))
-        configuration.write_text(CONFIGURATION.format(folder=folder, names=",".join(nodes.names)))
+        text = CONFIGURATION.format(folder=folder, names=",".join(nodes.names))
+        configuration.write_text(text + "TopologyPlugin=topology/tree\n" * bool(topology))
+        (folder / "topology.conf").write_text(topology)
         # No plugin uses cgroups, but loading version 2 would need systemd.
         (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
         nodes.environment["SLURM_CONF"] = str(configuration)
