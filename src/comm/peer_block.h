@@ -17,7 +17,7 @@ typedef struct hki_peers {
     bool oversubscribed; /* on some host ranks outnumber CPUs: agreed, since slot sizes depend on
                             it */
     bool may_probe;      /* the hosts have TCP links, and no rank has HOCKET_TUNE=off */
-    bool declares_sites; /* HOCKET_SITE is a name or auto */
+    bool declares_sites; /* HOCKET_SITE names them, or `auto` has found them */
     struct hki_peers *origin; /* of a copy: the block that owns `job`, `tuned` and `hop_ns` */
     uint32_t copies;
 } hki_peers;

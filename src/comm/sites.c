@@ -3,7 +3,9 @@
 
 #include "base/rank_set.h"
 #include "bootstrap/launchers/launcher_env.h"
+#include "diag/log.h"
 
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -36,9 +38,24 @@ static site_address slurm_address(void)
 
 uint32_t hki_site_flags(const hki_settings *s)
 {
-    if (*s->site && hki_is_off(s->site)) return HKI_SITE_OFF;
-    if (*s->site && !hki_name_is(s->site, "auto")) return HKI_SITE_NAMED;
-    return (*s->site ? HKI_SITE_AUTO : 0) | (slurm_address().switches ? HKI_SITE_SLURM : 0);
+    const uint32_t slurm = slurm_address().switches ? HKI_SITE_SLURM : 0;
+    if (!*s->site) return slurm;
+    if (hki_name_is(s->site, "auto")) return HKI_SITE_AUTO | slurm;
+    if (hki_name_is(s->site, "off")) return HKI_SITE_OFF;
+    if (hki_is_on(s->site)) return HKI_SITE_SWITCH | HKI_SITE_AUTO | slurm;
+    return hki_is_off(s->site) ? HKI_SITE_SWITCH | HKI_SITE_OFF : HKI_SITE_NAMED;
+}
+
+/* Racks may be numbered from 0. So a switch's value is a name, if another rank has another one. */
+static void resolve_switches(hki_link_report *all, uint32_t ranks)
+{
+    uint32_t any = 0;
+    for (uint32_t r = 0; r < ranks; r++)
+        if (all[r].flags & (HKI_SITE_SWITCH | HKI_SITE_NAMED)) any |= all[r].flags;
+    if (!(any & HKI_SITE_NAMED) && !((any & HKI_SITE_AUTO) && (any & HKI_SITE_OFF))) return;
+    for (uint32_t r = 0; r < ranks; r++)
+        if (all[r].flags & HKI_SITE_SWITCH)
+            all[r].flags = (all[r].flags & ~(HKI_SITE_AUTO | HKI_SITE_OFF)) | HKI_SITE_NAMED;
 }
 
 static void list_ranks(const hki_link_report *all, uint32_t ranks, uint32_t flag, bool has_flag,
@@ -122,7 +139,15 @@ static bool is_copied(const hk_comm *comm, const host_site *sorted)
     return false;
 }
 
-/* Takes the lowest level that puts several hosts together, unless it puts all together. */
+static bool is_one_site(const hk_comm *comm)
+{
+    for (uint32_t r = 1; r < comm->layout->ranks; r++)
+        if (comm->routes.peers[r]->site != comm->routes.peers[0]->site) return false;
+    return true;
+}
+
+/* Takes the lowest level that puts several hosts together. If it puts all together, round trips may
+ * still tell them apart. */
 static void assign_by_topology(hk_comm *comm, const site_address *address, host_site *sorted)
 {
     const hki_layout *l = comm->layout;
@@ -133,7 +158,7 @@ static void assign_by_topology(hk_comm *comm, const site_address *address, host_
     if (is_copied(comm, sorted)) return;
     while (levels && (sites = sort_hosts(l, address, levels, sorted)) == l->hosts)
         levels--;
-    if (sites > 1) assign(comm, sorted, true);
+    if (sites > 1 || is_one_site(comm) || !comm->peer_block->hop_ns) assign(comm, sorted, true);
 }
 
 static hk_status assign_by_name(hk_comm *comm, const site_address *address, host_site *sorted,
@@ -149,7 +174,14 @@ static hk_status assign_by_name(hk_comm *comm, const site_address *address, host
                  first, r, address[first].text, address[r].text);
         return HK_BOOT;
     }
-    sort_hosts(l, address, UINT32_MAX, sorted);
+    const hki_peer *own = comm->routes.peers[comm->routes.shape.rank];
+    if (sort_hosts(l, address, UINT32_MAX, sorted) == 1 && own->latency_ns &&
+        !comm->routes.shape.rank)
+        HKI_LOG(
+            WARN, INIT, 0,
+            "HOCKET_SITE is '%s' on all hosts, but some are %.1f ms apart. Nothing is compressed "
+            "within a site: give each site its own name, or set auto",
+            comm->settings.site, own->latency_ns / 5e5);
     assign(comm, sorted, false);
     return HK_OK;
 }
@@ -158,7 +190,10 @@ static hk_status exchange_addresses(hk_comm *comm, hki_handshake *h, bool is_nam
                                     char text[HKI_LINKS_TEXT])
 {
     site_address own = is_named ? (site_address){0} : slurm_address();
-    if (is_named) snprintf(own.text, sizeof own.text, "%s", comm->settings.site);
+    for (size_t i = 0; is_named && comm->settings.site[i]; i++) {
+        const char c = comm->settings.site[i];
+        own.text[i] = isascii(c) && isupper(c) ? (char)(c - 'A' + 'a') : c;
+    }
     site_address *all = hki_alloc(h->ranks * sizeof *all);
     host_site *sorted = all ? hki_alloc(comm->layout->hosts * sizeof *sorted) : NULL;
     hk_status status = sorted ? hki_peers_all_gather(h, &own, all, sizeof own, text)
@@ -172,9 +207,10 @@ static hk_status exchange_addresses(hk_comm *comm, hki_handshake *h, bool is_nam
     return status;
 }
 
-hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, const hki_link_report *all,
+hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, hki_link_report *all,
                          char text[HKI_LINKS_TEXT])
 {
+    resolve_switches(all, h->ranks);
     uint32_t any = 0, each = UINT32_MAX;
     for (uint32_t r = 0; r < h->ranks; r++) {
         any |= all[r].flags;
@@ -184,13 +220,18 @@ hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, const hki_link_report 
     if (any & ~each & HKI_SITE_AUTO) return reject_mixed(all, h->ranks, HKI_SITE_AUTO, text);
     const bool is_declared = each & (HKI_SITE_NAMED | HKI_SITE_AUTO),
                is_off = !is_declared && (any & (HKI_SITE_OFF | HKI_TUNE_OFF));
-    comm->peer_block->declares_sites = is_declared;
     /* Without round trips, only a name tells that two hosts are close to each other. */
     for (uint32_t r = 0; (is_off || !comm->peer_block->hop_ns) && r < h->ranks; r++) {
         comm->routes.peers[r]->site = comm->layout->host[r];
         comm->routes.peers[r]->site_name[0] = 0;
     }
-    const bool has_topology = (each & HKI_SITE_SLURM) && !is_off && comm->layout->hosts > 2;
-    if (!(each & HKI_SITE_NAMED) && !has_topology) return HK_OK;
-    return exchange_addresses(comm, h, each & HKI_SITE_NAMED, text);
+    const bool has_topology = (each & HKI_SITE_SLURM) && !is_off &&
+                              comm->layout->hosts > (is_declared ? 1 : 2);
+    const hk_status status = (each & HKI_SITE_NAMED) || has_topology
+                                 ? exchange_addresses(comm, h, each & HKI_SITE_NAMED, text)
+                                 : HK_OK;
+    /* Equal round trips do not show that there is no uplink, so codecs still apply then. */
+    comm->peer_block->declares_sites = is_declared &&
+                                       (*comm->routes.peers[0]->site_name || !is_one_site(comm));
+    return status;
 }

@@ -28,11 +28,14 @@ static const hki_codec *codec_for_link(uint32_t mb_per_s)
     return saved > 2 * CODING_PS ? codec : NULL;
 }
 
-/* The probe's rate on a distant link is only a lower bound, and must not decide the results. */
+/* The probe's rate on a distant link is only a lower bound, and must not decide the results. Of an
+ * uplink it knows nothing. */
 static const hki_codec *automatic_codec(const hk_comm *comm)
 {
-    return comm->layout->latency_ns >= HKI_DISTANT_NS ? hki_codec_find(AUTOMATIC)
-                                                      : codec_for_link(comm->tasks.cache.link);
+    const hki_layout *l = comm->layout;
+    return l->latency_ns >= HKI_DISTANT_NS || l->declares_sites
+               ? hki_codec_find(AUTOMATIC)
+               : codec_for_link(comm->tasks.cache.link);
 }
 
 /* The variable changes the results of a program that knows nothing of it, so each process that is
@@ -63,6 +66,8 @@ void hki_wire_log(const hk_comm *comm)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all ranks share memory");
     else if (!hki_layout_encodes(comm->layout))
         HKI_LOG(INFO, TUNING, 0, "wire format auto: off, since all hosts are in one site");
+    else if (comm->layout->declares_sites)
+        HKI_LOG(INFO, TUNING, 0, "wire format auto: " AUTOMATIC " between the sites");
     else if (comm->layout->latency_ns >= HKI_DISTANT_NS)
         HKI_LOG(INFO, TUNING, 0, "wire format auto: " AUTOMATIC ", since the hosts are distant");
     else if (!comm->tasks.cache.link)

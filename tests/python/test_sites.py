@@ -257,6 +257,46 @@ def test_every_rank_names_those_that_disagree(sites, placement, error):
     assert all(code and error in output for code, output in run(of_rank))
 
 
+@pytest.mark.parametrize(
+    ("values", "sites"),
+    [
+        ("0 0 1 1", ["0", "1"]),
+        ("no se no", ["no", "se"]),
+        ("R1 r1 r2", ["r1", "r2"]),
+        ("1 1 1", ["x", "y"]),
+        ("true ON auto", ["x", "y"]),
+        ("0 0 0", []),
+    ],
+)
+@isolated
+def test_the_values_of_switches_are_names_if_they_differ(values, sites):
+    of_host = [
+        {"HOCKET_SITE": value, **slurm(f"{'xxyy'[host]}.n{host}")}
+        for host, value in enumerate(values.split())
+    ]
+    assert re.findall(r"ed site (\S+) has", output_of(of_host, HOCKET_DEBUG="INFO")) == sites
+
+
+@pytest.mark.parametrize(
+    ("layout", "way", "wire", "is_lossy"),
+    [("aab", "named", "auto", True), ("aaa", "slurm", "fp8", False), ("aab", "auto", "fp8", True)],
+)
+@isolated
+def test_only_a_known_site_is_never_compressed(layout, way, wire, is_lossy):
+    def work(comm):
+        x = np.round(data(comm.rank, size=1 << 18) * 1000)
+        assert (comm.all_reduce(x, wire=wire) != comm.all_reduce(x)).any() == is_lossy
+
+    create(layout)
+    output_of(variables_of(layout, way), work, emulated=True)
+
+
+@isolated
+def test_one_name_for_distant_hosts_gets_a_warning():
+    create("aab", round_trip_ms=20)
+    assert "is 'atuo' on all hosts" in output_of([{"HOCKET_SITE": "atuo"}] * 3, emulated=True)
+
+
 @isolated
 def test_the_configuration_overrides_the_variable():
     def work(comm):

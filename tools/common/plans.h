@@ -36,7 +36,7 @@ extern plan_site_options plan_sites;
      "without the variable", .text = &plan_sites.text},                                            \
     {"uplink-rate", "RATE", group, "rate of each site's uplink (as a host's link)",                \
      .bytes_per_s = &plan_sites.uplink_bytes_per_s},                                               \
-    {"site-round-trip", "TIME", group, "round trip between sites, such as 4ms (as between hosts)", \
+    {"site-round-trip", "TIME", group, "round trip between sites, such as 400us or 4ms", \
      .microseconds = &plan_sites.round_trip_us}
 /* clang-format on */
 

@@ -311,7 +311,7 @@ void doctor_check_sites(const doctor_job *job, checklist *list)
                       job->nhosts == 1 ? "the job has one host"
                       : doctor_failed(job, job->results)
                           ? "the hosts are not connected"
-                          : "no groups of hosts are declared (HOCKET_SITE) or were detected");
+                          : "the hosts are all in one site, or each in its own");
         return;
     }
     enum { ENDING_BYTES = 128 };
