@@ -238,7 +238,7 @@ static bool has_crossed_uplink(const uint32_t *received, const uint32_t *rate, u
         if (received[host * ROUNDS] < received[slowest * ROUNDS]) slowest = host;
     return received[slowest * ROUNDS] &&
            UPLINK_FACTOR * received[slowest * ROUNDS] <
-               hki_min(rate[slowest], rate[(slowest + hosts - 1) % hosts]);
+               hki_min(rate[slowest], rate[(slowest ? slowest : hosts) - 1]);
 }
 
 /* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. Between
