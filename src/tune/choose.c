@@ -274,10 +274,15 @@ static size_t suits_chains(const hki_call *c, size_t bytes)
 }
 
 /* The uplinks are idle while the first chunk is summed within the sites, and the last one spread.
- * Tuned on uplinks of 100 Mbit/s with hosts of 1 Gbit/s. */
-static size_t suits_sites(const hki_call *c, size_t bytes)
+ * A message still takes a host's link for 0.1 ms, since each costs CPU time. A chain waits for the
+ * last stream of a striped message, which may queue behind all of another one. Tuned on uplinks of
+ * 100 Mbit/s with hosts of 1 Gbit/s. */
+static size_t suits_sites(const hki_call *c, uint32_t link, size_t bytes)
 {
-    while (bytes > KIB(16) && SITE_CHUNKS * bytes > hki_choice_bytes(c) / c->ranks)
+    const size_t least = hki_max(KIB(16), link * (size_t)100);
+    if (hki_op_rooted(c->op))
+        return hki_layout_has_high_latency(c->layout) && bytes / 2 >= least ? bytes / 2 : bytes;
+    while (bytes / 2 >= least && SITE_CHUNKS * bytes > hki_choice_bytes(c) / c->ranks)
         bytes /= 2;
     return bytes;
 }
@@ -288,8 +293,9 @@ size_t hki_message_bytes(const hki_call *c, uint32_t link, size_t slot_bytes)
     const bool chains = c->op == HKI_BROADCAST || c->op == HKI_REDUCE || hki_op_scans(c->op);
     if (chains && c->layout && c->layout->hosts > 1 && c->ranks > 2)
         bytes = suits_chains(c, bytes ? bytes : slot_bytes);
-    if ((HKI_OP_BIT(c->op) & HKI_SITE_OPS) && hki_sites_of(c))
-        bytes = suits_sites(c, bytes ? bytes : slot_bytes);
+    if (hki_sites_of(c) && (c->op == HKI_BROADCAST || c->op == HKI_REDUCE ||
+                            (HKI_OP_BIT(c->op) & HKI_SITE_OPS)))
+        bytes = suits_sites(c, link, bytes ? bytes : slot_bytes);
     if (!bytes) return slot_bytes;
     /* An encoded message may stand for more elements. But where hosts have several ranks, these
      * also travel as they are. */
