@@ -219,7 +219,7 @@ hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, hki_link_report *all,
     if (any & ~each & HKI_SITE_NAMED) return reject_mixed(all, h->ranks, HKI_SITE_NAMED, text);
     if (any & ~each & HKI_SITE_AUTO) return reject_mixed(all, h->ranks, HKI_SITE_AUTO, text);
     const bool is_declared = each & (HKI_SITE_NAMED | HKI_SITE_AUTO),
-               is_off = !is_declared && (any & (HKI_SITE_OFF | HKI_TUNE_OFF));
+               is_off = any & HKI_SITE_OFF;
     /* Without round trips, only a name tells that two hosts are close to each other. */
     for (uint32_t r = 0; (is_off || !comm->peer_block->hop_ns) && r < h->ranks; r++) {
         comm->routes.peers[r]->site = comm->layout->host[r];

@@ -121,7 +121,9 @@ def test_each_byte_crosses_an_uplink_once(layout, placement, way, threads):
         check_crossings(comm, len(set(layout)), sums=way != "detected")
 
     create(layout)
-    output_of(variables_of(layout, way), work, placement, True, HOCKET_THREADS=threads)
+    tune = "off" if way == "detected" else "on"  # Slurm's topology is no measurement
+    variables = {"HOCKET_THREADS": threads, "HOCKET_TUNE": tune}
+    output_of(variables_of(layout, way), work, placement, True, **variables)
 
 
 @pytest.mark.sampled(1)
