@@ -16,5 +16,4 @@ const hki_algo hki_algo_site_direct = {
     .traits = HKI_BY_HOST | HKI_BY_SITE | HKI_REDUCES_PER_LEVEL | HKI_ENCODES,
     .emit = emit,
     .parts = hki_sites_parts,
-    .fan_in = hki_sites_fan_in,
 };

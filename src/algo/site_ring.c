@@ -14,5 +14,4 @@ const hki_algo hki_algo_site_ring = {
     .traits = HKI_BY_HOST | HKI_BY_SITE,
     .emit = emit,
     .parts = hki_sites_parts,
-    .fan_in = hki_sites_fan_in,
 };

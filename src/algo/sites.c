@@ -2,6 +2,7 @@
 #include "algo/sites.h"
 
 #define MIN_PART_BYTES 16384
+#define MAX_EXCHANGE_BYTES 32768 /* that a site sends to all others, to save a round */
 
 typedef enum tree_level { SITES, HOSTS, RANKS, LEVELS } tree_level;
 
@@ -179,13 +180,12 @@ static hki_slice room_for_sum(const forest *f, uint32_t b)
     return hki_blocks_of(HKI_OUT, hki_ops[c->op].out.is == HKI_BLOCK ? 0 : b, 1);
 }
 
-/* In a star of hosts or sites, each one sends to its i-th predecessor in turn i, so that no link
- * has two senders. The messages of all but the last turn are kept in TEMP. Returns their number. */
+/* In turn i of a star, each member sends to the i-th one before it, so that none has two senders.
+ * The messages are kept in TEMP. Returns how many each reduction has there. */
 static uint32_t keep_messages(const forest *f, tree_level level)
 {
-    const uint32_t turns = level == RANKS || is_chain(f, level) || f->blocks == 1
-                               ? 0
-                               : (uint32_t)hki_max(f->size[level], 2) - 2;
+    if (is_chain(f, level) || f->blocks == 1 || f->size[level] < 3) return 0;
+    const uint32_t turns = f->size[level] - 1;
     for (block_tree *t = f->tree; t < f->tree + f->blocks; t++)
         for (uint32_t i = 0; i < turns && is_agent(t, level) && !t->position[level]; i++) {
             const hki_slice at = hki_plan_temp(f->plan, t->sum);
@@ -282,13 +282,12 @@ uint32_t hki_sites_parts(const hki_call *c)
     if (c->op != HKI_ALL_REDUCE) return hki_op_rooted(c->op) ? 1 : 0;
     const hki_layout *sites = hki_sites_of(c);
     const size_t n = count_sites(c, sites), bytes = c->count * hki_dtype_size(c->dtype);
+    if (bytes * (n - 1) <= MAX_EXCHANGE_BYTES) return 1;
     const size_t most = (size_t)(sites ? sites->most : 1) * (c->layout ? c->layout->most : 1),
                  rails = hki_min(hki_min(most, 2 * (size_t)c->ranks / n),
                                  bytes / n / MIN_PART_BYTES);
-    return (uint32_t)hki_max(rails * n, 1);
+    return (uint32_t)(hki_max(rails, 1) * n);
 }
-
-uint32_t hki_sites_fan_in(const hki_call *c) { return c->layout ? c->layout->most : 1; }
 
 /* All sites own equal shares of a vector, because each has one uplink. */
 static uint32_t owner_of(const forest *f, uint32_t b)

@@ -29,7 +29,6 @@ const hki_layout *hki_sites_of(const hki_call *);
 /* For .parts: a block for each site and each rank of the largest one, or fewer if they are short.
  */
 uint32_t hki_sites_parts(const hki_call *);
-uint32_t hki_sites_fan_in(const hki_call *);
 /* Emits any operation of the algorithms `site_direct` and `site_ring`. */
 void hki_sites_emit(hki_plan *, const hki_call *, hki_tree_shape);
 /* Sends each block b of the output from owner[b] to all ranks. That changes no bit, so it also uses
