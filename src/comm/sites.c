@@ -200,8 +200,10 @@ static hk_status exchange_addresses(hk_comm *comm, hki_handshake *h, bool is_nam
                               : hki_no_memory(text);
     for (uint32_t r = 0; !status && r < h->ranks; r++)
         all[r].text[ADDRESS_BYTES - 1] = 0;
+    hki_lock_take(&comm->engine->lock); /* the progress thread reads the peers */
     if (!status && is_named) status = assign_by_name(comm, all, sorted, text);
     if (!status && !is_named) assign_by_topology(comm, all, sorted);
+    hki_lock_give(&comm->engine->lock);
     hki_free(all);
     hki_free(sorted);
     return status;
@@ -218,13 +220,14 @@ hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, hki_link_report *all,
     }
     if (any & ~each & HKI_SITE_NAMED) return reject_mixed(all, h->ranks, HKI_SITE_NAMED, text);
     if (any & ~each & HKI_SITE_AUTO) return reject_mixed(all, h->ranks, HKI_SITE_AUTO, text);
-    const bool is_declared = each & (HKI_SITE_NAMED | HKI_SITE_AUTO),
-               is_off = any & HKI_SITE_OFF;
+    const bool is_declared = each & (HKI_SITE_NAMED | HKI_SITE_AUTO), is_off = any & HKI_SITE_OFF;
+    hki_lock_take(&comm->engine->lock);
     /* Without round trips, only a name tells that two hosts are close to each other. */
     for (uint32_t r = 0; (is_off || !comm->peer_block->hop_ns) && r < h->ranks; r++) {
         comm->routes.peers[r]->site = comm->layout->host[r];
         comm->routes.peers[r]->site_name[0] = 0;
     }
+    hki_lock_give(&comm->engine->lock);
     const bool has_topology = (each & HKI_SITE_SLURM) && !is_off &&
                               comm->layout->hosts > (is_declared ? 1 : 2);
     const hk_status status = (each & HKI_SITE_NAMED) || has_topology

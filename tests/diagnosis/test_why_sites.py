@@ -56,7 +56,7 @@ def test_a_slow_uplink(sites, source):
             assert not answer["culprits"], answer
 
 
-@pytest.mark.slow
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize(("sites", "named"), [("aaab", ["a", "b"]), ("abcabc", ["b"])])
 @isolated
 def test_a_cut_uplink(sites, named):
