@@ -5,6 +5,7 @@ import hashlib
 import mmap
 import os
 import re
+import subprocess
 import sys
 
 import job
@@ -16,6 +17,7 @@ from isolation import hosts, isolated, need
 import hocket
 
 BYTES = 3 << 20
+SITE_OF = {}  # by address
 VARIABLES = {"HOCKET_LIBRARY": os.environ["HOCKET_LIBRARY"], "HOCKET_LOSSLESS": "off"}
 
 
@@ -41,6 +43,7 @@ def create(layout, rate="1000mbit", round_trip_ms=0):
     if round_trip_ms:
         need("unshare --net --mount ip tuntap add mode tap", "emulated hosts")
     hosts(len(layout))
+    SITE_OF.update((testbed.address(host), site) for host, site in enumerate(layout))
     testbed.add_uplinks([ord(site) for site in layout], rate, round_trip_ms)
 
 
@@ -75,14 +78,26 @@ def data(rank, dtype=np.float32, size=BYTES):
     )
 
 
+def crossed_bytes():
+    """Unlike an interface's counter, this leaves out what a busy machine retransmits."""
+    total = 0
+    for host, site in enumerate(SITE_OF.values()):
+        sockets = subprocess.check_output(testbed.on(host, "ss", "-HtinO"), text=True)
+        for line in sockets.splitlines():
+            if size := re.search(r"bytes_received:(\d+)", line):
+                peer = line.split()[4].rpartition(":")[0].strip("[]").removeprefix("::ffff:")
+                total += int(size[1]) * (SITE_OF.get(peer, site) != site)
+    return total
+
+
 def crossings(comm, call):
     """Returns how many times BYTES the call sends between sites."""
     comm.barrier()
-    before = testbed.crossed_bytes() if comm.rank == 0 else 0
+    before = crossed_bytes() if comm.rank == 0 else 0
     comm.barrier()
     call()
     comm.barrier()
-    return comm.broadcast(np.array([testbed.crossed_bytes() - before if before else 0]))[0] / BYTES
+    return comm.broadcast(np.array([crossed_bytes() - before if before else 0]))[0] / BYTES
 
 
 def check_crossings(comm, sites, sums=True):
