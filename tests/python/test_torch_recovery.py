@@ -317,6 +317,9 @@ def failing(rank, ranks, place, body, error, pattern, attempts):
         for step in training.steps(2):
             with training:
                 seen.append(step)
+                # An abort also ends what the other rank has yet to finish of the set-up.
+                say(f"{place}{rank}.{len(seen)}")
+                wait_until(f"{place}{1 - rank}.{len(seen)}")
                 body(rank, model)
     assert seen == [0] * attempts
     say(f"{place}{rank}")
