@@ -5,6 +5,9 @@
 #include "engine/spin.h"
 
 #define PING_PONG_BYTES 8192
+/* A caller moves large data faster than the progress thread, which hardly spins. So it does, for as
+ * long as that takes at this rate. */
+#define SLOW_BYTES_PER_US 64
 
 static bool flushed(void *arg) { return !hki_comm_unsent(arg); }
 
@@ -65,7 +68,11 @@ static HKI_INLINED hk_status wait_for(hk_request **request, uint64_t give_up_us,
     if (give_up_us == UINT64_MAX && !(*request)->finished) await_message(comm, *request, blocking);
     if (!finished(*request)) {
         comm->tasks.blocked_on = give_up_us == UINT64_MAX ? *request : NULL;
-        const bool is_over = hki_engine_wait(comm->engine, finished, *request, give_up_us);
+        hk_request *t = *request;
+        const hki_completion completion = {
+            &t->sleeper, HKI_YIELD_US + hki_max(t->in_bytes, t->out_bytes) / SLOW_BYTES_PER_US};
+        const bool is_over = hki_engine_wait_for(comm->engine, finished, t, give_up_us,
+                                                 &completion);
         comm->tasks.blocked_on = NULL;
         if (!is_over) return HK_WAIT_EXPIRED;
     }

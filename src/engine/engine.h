@@ -14,6 +14,7 @@
 #include "diag/recorder.h"
 #include "engine/launcher.h"
 #include "engine/poll.h"
+#include "engine/spin_credit.h"
 #include "engine/thread.h"
 #include "engine/workers.h"
 #include "net/control/board.h"
@@ -121,6 +122,7 @@ typedef struct hki_engine {
     hki_recorder recorder;
     bool is_starting; /* hk_announce_startup holds a reference */
     hki_poll_backoff poll;
+    hki_spin_credit credit;
     /* Since the pollers' current turn began: a parallel region has ended with work left; an
      * operation has finished, so its caller may want to return. */
     bool paused_region, has_finished;
@@ -217,6 +219,9 @@ void hki_set_spins(hki_engine *);
 /* Makes progress until done(arg), which is called with the lock, or the deadline; false: gave up.
  * UINT64_MAX: no deadline. */
 bool hki_engine_wait(hki_engine *, bool (*done)(void *), void *arg, uint64_t give_up_us);
+/* The same, but beside other threads it may leave progress to them. */
+bool hki_engine_wait_for(hki_engine *, bool (*done)(void *), void *arg, uint64_t give_up_us,
+                         const hki_completion *);
 /* The same for the progress thread: done(engine). */
 void hki_engine_wait_idle(hki_engine *, bool (*done)(void *));
 

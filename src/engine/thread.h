@@ -37,6 +37,12 @@ typedef struct hki_progress {
     _Atomic uint32_t work; /* grows when there may be something to do: it rests on this word */
 } hki_progress;
 
+/* Lets a caller sleep while other threads make progress for it. */
+typedef struct hki_completion {
+    _Atomic uint32_t *word; /* 1 while it sleeps: whoever ends the wait clears and wakes it */
+    uint64_t after_us;      /* for so long, the caller makes progress itself */
+} hki_completion;
+
 /* ---- handover.c */
 /* Tells the policy that a caller is about to issue, test or wait for an operation. */
 void hki_progress_enter(struct hki_engine *);

@@ -5,7 +5,8 @@
  * A wait spins first, then yields the CPU, then sleeps. If there is a CPU for every rank, a short
  * spin catches most messages. Otherwise spinning would keep the awaited rank off the CPU, so a wait
  * hardly spins and yields at once. Every sleep ends after 50 ms at the latest. Then the thread
- * checks time limits, dead peers and failure reports. */
+ * checks time limits, dead peers and failure reports. Beside other threads, a long wait for a
+ * request leaves all of this to them, and sleeps until the request is over. */
 #include "engine/engine.h"
 
 #include "diag/stats.h"
@@ -24,9 +25,6 @@ typedef struct policy {
     bool in_background;
     uint32_t yield_us; /* it goes on yielding until nothing has moved for this long */
 } policy;
-/* Ranks that compute between their calls arrive up to about this far apart. One that sleeps wakes
- * late, and then makes the others sleep at the next call. */
-#define YIELD_US 1000
 #define DRAIN_AFTER 4 /* yields: a buffered send that stays in its FIFO until then saves a copy */
 #define POLL_US 20    /* the first sleep while hki_engine.polls; later ones grow */
 #define POLL_MAX_US 500
@@ -39,9 +37,9 @@ typedef struct policy {
  * adapts. */
 static policy policy_of(const hki_engine *e)
 {
-    return e->oversubscribed ? (policy){1, 50, false, e->ends ? 0 : YIELD_US / 2}
-           : e->ends         ? (policy){150, 20, false, YIELD_US}
-                             : (policy){200, 20, false, YIELD_US};
+    return e->oversubscribed ? (policy){1, 50, false, e->ends ? 0 : HKI_YIELD_US / 2}
+           : e->ends         ? (policy){150, 20, false, HKI_YIELD_US}
+                             : (policy){200, 20, false, HKI_YIELD_US};
 }
 
 void hki_set_spins(hki_engine *e)
@@ -169,6 +167,13 @@ static void learn(policy *p, const policy *most, bool slept)
                       : hki_min(2 * p->yields + 1, most->yields);
 }
 
+static policy least_of(policy p)
+{
+    p.spins /= 8;
+    p.yields /= 8;
+    return p;
+}
+
 /* A caller's wait, as the flight recorder knows it. */
 typedef enum recorded_wait { NOT_RECORDED, OF_ISSUER, OF_OTHER_THREAD } recorded_wait;
 
@@ -179,12 +184,81 @@ static void record_wait(hki_engine *e, recorded_wait *wait)
     hki_recorder_begin_wait(&e->recorder, *wait == OF_ISSUER, hki_now_ns());
 }
 
-/* Moves everything until done(arg). */
-static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *arg,
-                  uint64_t give_up_us, recorded_wait *wait)
+/* The time between two messages, from the end of the spins. */
+typedef struct gap {
+    uint64_t begin_us; /* 0: the spins have not ended */
+    uint32_t yield_us;
+    bool slept;
+} gap;
+
+static void end_gap(hki_engine *e, const policy *p, gap *g)
+{
+    if (g->begin_us && !p->in_background)
+        hki_credit_count(&e->credit, g->slept && hki_now_us() - g->begin_us > HKI_YIELD_US,
+                         g->yield_us);
+    *g = (gap){0};
+}
+
+typedef struct waiter {
+    bool (*done)(void *);
+    void *arg;
+    uint64_t give_up_us;
+    recorded_wait *recorded;
+    const hki_completion *completion; /* NULL: it must make progress itself */
+    uint64_t calls, passive_us; /* when it first gave up the lock: the calls, and a later time */
+} waiter;
+
+/* Returns whether a wait should leave progress to other threads. Call it before the lock is given
+ * up. Two threads that make progress compete for the lock, and wake for each other's messages. */
+static bool turns_passive(hki_engine *e, waiter *w)
+{
+    if (!w->completion) return false;
+    if (!w->passive_us) {
+        w->calls = calls_of(e);
+        w->passive_us = hki_now_us() + w->completion->after_us;
+    }
+    return (e->waiting_callers > 1 || w->calls != calls_of(e)) && hki_now_us() >= w->passive_us &&
+           hki_progress_start(e);
+}
+
+static bool wait_passively(hki_engine *e, const waiter *w)
+{
+    _Atomic uint32_t *word = w->completion->word;
+    record_wait(e, w->recorded);
+    e->waiting_callers--;
+    hki_progress_need_now(e);
+    for (uint64_t now; !w->done(w->arg) && (now = hki_now_us()) < w->give_up_us;) {
+        atomic_store(word, 1);
+        hki_lock_give(&e->lock);
+        hki_futex_wait(word, 1, w->give_up_us == UINT64_MAX ? UINT64_MAX : w->give_up_us - now);
+        hki_lock_take(&e->lock);
+    }
+    atomic_store(word, 0);
+    e->waiting_callers++;
+    return w->done(w->arg);
+}
+
+/* Yields once. Returns whether the time for yielding goes on. */
+static bool yield_and_check(hki_engine *e, const gap *g, uint64_t give_up_us)
+{
+    yield_cpu(e);
+    const uint64_t now = hki_now_us();
+    if (now >= e->check_us) {
+        /* A peer may have finished this operation, and then failed, during the yield. */
+        hki_engine_pump(e);
+        hki_engine_check(e, now);
+    }
+    return now < hki_min(g->begin_us + g->yield_us, give_up_us);
+}
+
+/* Moves everything until it is done. */
+static bool drive(hki_engine *e, const policy most, waiter *w, gap *g)
 {
     policy p = most;
-    uint64_t calls = 0, yield_until_us = 0;
+    bool (*const done)(void *) = w->done;
+    void *const arg = w->arg;
+    const uint64_t give_up_us = w->give_up_us;
+    uint64_t calls = 0;
     uint32_t idle = 0, busy = 0;
     uint64_t seen = e->progress;
     /* Endpoints of a few ranks read the awaited socket without asking which ones are ready. */
@@ -192,27 +266,26 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
     if (e->called) hki_callbacks_run(e, !p.in_background);
     if (done(arg)) return true;
     e->waits++;
-    if (HKI_UNLIKELY(!hki_recorder_is_issuer(&e->recorder))) record_wait(e, wait);
+    if (HKI_UNLIKELY(!hki_recorder_is_issuer(&e->recorder))) record_wait(e, w->recorded);
+    if (HKI_UNLIKELY(hki_credit_is_low(&e->credit)) && !p.in_background) p = least_of(most);
     for (;;) {
         if (e->paced)
             idle = hki_max(idle, p.spins + p.yields); /* only time helps against the rate limit */
-        if (idle >= p.spins) record_wait(e, wait);
+        if (idle >= p.spins) {
+            record_wait(e, w->recorded);
+            if (turns_passive(e, w)) return wait_passively(e, w);
+            if (!g->begin_us)
+                *g = (gap){hki_now_us(), hki_credit_yield_us(&e->credit, p.yield_us), false};
+        }
         if (idle < p.spins) {
             hki_pause();
         } else if (idle < p.spins + p.yields) {
-            yield_cpu(e);
-            const uint64_t now = hki_now_us();
-            if (now >= e->check_us) {
-                /* A peer may have finished this operation, and then failed, during the yield. */
-                hki_engine_pump(e);
-                hki_engine_check(e, now);
-            }
-            if (idle == p.spins) yield_until_us = hki_min(now + p.yield_us, give_up_us);
-            if (idle > p.spins && now < yield_until_us) idle--;
+            if (yield_and_check(e, g, give_up_us) && idle > p.spins) idle--;
         } else if (p.in_background && calls != calls_of(e)) {
             calls = calls_of(e);
             sleep_on_futex(e);
         } else {
+            g->slept = true;
             sleep_in_epoll(e, done, arg, idle - p.spins - p.yields, give_up_us);
             if (done(arg)) return true;
             if (give_up_us != UINT64_MAX && hki_now_us() >= give_up_us) return false;
@@ -229,25 +302,33 @@ static bool drive(hki_engine *e, const policy most, bool (*done)(void *), void *
             if (e->ends && !e->oversubscribed) learn(&p, &most, idle > p.spins + p.yields);
             /* The stragglers have arrived: further delays are those of a link or the scheduler. */
             if (e->ends || e->oversubscribed) p.yield_us = 0;
+            end_gap(e, &p, g);
             seen = e->progress;
             idle = 0;
             /* A yield is too short for a thread on another CPU to wake and take the lock. */
-            if (HKI_UNLIKELY(hki_lock_wanted(&e->lock)))
+            if (HKI_UNLIKELY(hki_lock_wanted(&e->lock))) {
+                if (turns_passive(e, w)) return wait_passively(e, w);
                 (e->paused_region ? sleep_on_futex : yield_cpu)(e);
+            }
             if (++busy % CHECK_EVERY == 0) hki_engine_check(e, hki_now_us());
             if (give_up_us != UINT64_MAX && hki_now_us() >= give_up_us + GRACE_US) return false;
         }
     }
 }
 
-bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t give_up_us)
+bool hki_engine_wait_for(hki_engine *e, bool (*done)(void *), void *arg, uint64_t give_up_us,
+                         const hki_completion *completion)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     /* Wakes the progress thread if it sleeps. Otherwise every message would ring the bell. */
     const hki_stats_wait wait = hki_stats_wait_begin();
     if (e->waiting_callers++ == 0) hki_engine_wake(e);
     recorded_wait recorded = NOT_RECORDED;
-    const bool came = drive(e, policy_of(e), done, arg, give_up_us, &recorded);
+    const policy p = policy_of(e);
+    waiter w = {done, arg, give_up_us, &recorded, completion, 0, 0};
+    gap g = {0};
+    const bool came = drive(e, p, &w, &g);
+    end_gap(e, &p, &g);
     if (recorded) hki_recorder_end_wait(&e->recorder, recorded == OF_ISSUER, hki_now_ns());
     if (HKI_UNLIKELY(e->recheck)) {
         hki_engine_check(e, hki_now_us());
@@ -259,6 +340,11 @@ bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t gi
     return came;
 }
 
+bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t give_up_us)
+{
+    return hki_engine_wait_for(e, done, arg, give_up_us, NULL);
+}
+
 /* The program computes on the CPU of the progress thread, so this thread hardly spins. With sockets
  * it does not yield either. After a yield it would run again only when the other thread's time
  * slice ends, milliseconds later, but a sleeping thread runs as soon as a message arrives. In
@@ -266,5 +352,6 @@ bool hki_engine_wait(hki_engine *e, bool (*done)(void *), void *arg, uint64_t gi
  * avoid this. */
 void hki_engine_wait_idle(hki_engine *e, bool (*done)(void *))
 {
-    drive(e, (policy){1, e->ends ? 0 : 10, true, 0}, done, e, UINT64_MAX, NULL);
+    waiter w = {.done = done, .arg = e, .give_up_us = UINT64_MAX};
+    drive(e, (policy){1, e->ends ? 0 : 10, true, 0}, &w, &(gap){0});
 }

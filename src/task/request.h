@@ -53,7 +53,8 @@ struct hk_request {
     struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
     uint64_t issued_us, next_stall_us;
     uint32_t stalls;
-    hki_tasks *tasks; /* the fields before this one are zero in a new task */
+    _Atomic uint32_t sleeper; /* see hki_completion */
+    hki_tasks *tasks;         /* the fields before this one are zero in a new task */
     uint64_t timeout_us;
     uint64_t order; /* of submission, among all tasks of the communicator */
     uint64_t seq, fingerprint;

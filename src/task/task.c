@@ -209,6 +209,10 @@ void hki_task_settle(hk_request *t)
     if (t->calling) t->tasks->calls--;
     t->calling = false;
     if (t->event) hki_event_finish(&t->event, t->status);
+    if (HKI_UNLIKELY(atomic_load_explicit(&t->sleeper, memory_order_relaxed))) {
+        atomic_store(&t->sleeper, 0);
+        hki_futex_wake(&t->sleeper, true);
+    }
     hk_request *g = t->group;
     if (g || !t->held) hki_task_recycle(t);
     if (g && --g->pending == 0) hki_task_finish(g, g->status);
