@@ -2,6 +2,7 @@
  * Creates and frees communicators. The constructors of lifecycle.h determine their members. */
 #include "comm/comm.h"
 
+#include "comm/lifecycle.h"
 #include "comm/link_model.h"
 #include "comm/link_update.h"
 #include "bootstrap/launchers/launch.h"
@@ -169,9 +170,9 @@ static void free_retired(hki_poller *p) { free_last(hki_comm_of(p)); }
 static uint64_t linger_us(hki_poller *p)
 {
     const hk_comm *comm = hki_comm_of(p);
-    if (hki_is_broken(&comm->tasks) || comm->tasks.is_unobserved) return 0;
+    if (comm->tasks.is_unobserved) return 0;
     const bool in_flight = unsent(p) || hki_routes_undelivered(&comm->routes) != UINT32_MAX;
-    return in_flight ? comm->settings.timeout_us : 0;
+    return in_flight ? hki_comm_delivery_us(comm) : 0;
 }
 
 static void drain(hki_poller *p)

@@ -211,10 +211,12 @@ void hki_comm_leave(hk_comm *comm)
     hki_engine *e = comm->engine;
     hki_tasks *tasks = &comm->tasks;
     hki_lock_take(&e->lock);
-    const uint64_t deadline_us = hki_now_us() + comm->settings.timeout_us;
-    const bool waits = can_drain(comm);
+    const bool drains = can_drain(comm);
+    const uint64_t limit_us = drains ? comm->settings.timeout_us : hki_comm_delivery_us(comm),
+                   deadline_us = hki_now_us() + limit_us;
+    const bool waits = limit_us != 0;
     hki_link_update_cancel(comm);
-    if (waits) hki_engine_wait(e, collectives_drained, comm, deadline_us);
+    if (drains) hki_engine_wait(e, collectives_drained, comm, deadline_us);
     /* RDMA closes its connections next, which discards what is in flight. */
     const hki_port *remote = comm->routes.remote_port[HKI_P2P];
     if (waits && remote && !remote->ops->drop) hki_engine_wait(e, delivered, comm, deadline_us);

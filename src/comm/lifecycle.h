@@ -45,5 +45,8 @@ void hki_fail(const char *reason);
 /* Implement hk_comm_in_flight and hk_comm_closing. The lock is held. */
 bool hki_comm_in_flight(const hk_comm *);
 bool hki_comm_closing(hk_comm *);
+/* Returns how long a rank that ends now may wait for its peers to acknowledge the data of finished
+ * operations. The lock is held. */
+uint64_t hki_comm_delivery_us(const hk_comm *);
 
 #endif

@@ -21,14 +21,24 @@ static uint64_t linger_us(const hki_engine *e)
     return most;
 }
 
-static bool delivered(void *arg) { return !linger_us(arg); }
+typedef struct lingering {
+    const hki_engine *engine;
+    uint64_t begin_us;
+} lingering;
 
-/* Linux drops an orphaned socket after a few minutes, with its data. A process that exits in the
- * middle of an operation has not finished its work, and does not wait. */
-static void linger(hki_engine *e)
+static bool has_lingered(void *arg)
 {
-    const uint64_t us = e->unfinished || e->waiting_callers || e->calling ? 0 : linger_us(e);
-    if (us) hki_engine_wait(e, delivered, e, hki_now_us() + us);
+    const lingering *l = arg;
+    return hki_now_us() - l->begin_us >= linger_us(l->engine);
+}
+
+/* Linux drops an orphaned socket after a few minutes, with its data. A process that fails in the
+ * middle of an operation has not finished its work, and does not wait. */
+static void linger(hki_engine *e, uint8_t code)
+{
+    const bool is_busy = e->unfinished || e->waiting_callers;
+    if ((code && is_busy) || e->calling || !linger_us(e)) return;
+    hki_engine_wait(e, has_lingered, &(lingering){e, hki_now_us()}, UINT64_MAX);
 }
 
 /* A program that ends without hk_comm_destroy has not died: who does not need it goes on. */
@@ -41,7 +51,7 @@ static void announce_exit(uint8_t code)
     if (!e) return;
     atomic_store(&hki_segment_head_of(e->segment->base)->exited, 1u);
     if (hki_engine_try_lock(e)) {
-        linger(e);
+        linger(e, code);
         for (hki_end *end = e->ends; end; end = end->next)
             if (end->ops->announce_exit) end->ops->announce_exit(end, code);
         hki_lock_give(&e->lock);
