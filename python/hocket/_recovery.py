@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from typing import NamedTuple
 
-from . import _errors, _threads
+from . import _errors, _threads, _variables
 from ._handle import Handle
 from ._library import Config, Id
 
@@ -100,8 +100,9 @@ def grow(old: Handle, ranks: int, comm_id: bytes | None, init_timeout: float | N
     return new
 
 
-def admit(old: Handle, max_ranks: int) -> Handle | None:
+def admit(old: Handle, max_ranks: int, variables: dict[str, str] | None = None) -> Handle | None:
     check_unsigned(f"rank {old.rank}: admit: max_ranks", max_ranks)
     if old.at and (old.ranks == max_ranks or "HOCKET_JOIN_DIR" not in os.environ):
         return None  # as the library would, but without a thread in each step
-    return _replace(old, lambda at: old.lib.free.hk_comm_admit(old.at, max_ranks, at))
+    call = _variables.overriding(variables or {})(old.lib.free.hk_comm_admit)
+    return _replace(old, lambda at: call(old.at, max_ranks, at))

@@ -139,6 +139,8 @@ HK_API uint32_t hk_tool_site_of(hk_comm *comm, int rank, hk_tool_site *site)
 
 HK_API void hk_tool_bootstrap_set_flags(uint32_t flags) { hki_comm_set_bootstrap_flags(flags); }
 
+HK_API void hk_tool_bootstrap_set_variables(const char *const *pairs) { hki_env_override(pairs); }
+
 HK_API uint32_t hk_tool_flags_of(hk_comm *comm, int rank)
 {
     return (uint32_t)rank < comm->layout->ranks ? comm->routes.peers[rank]->flags : 0;

@@ -32,8 +32,14 @@ static const hki_setting *row_of(const char *name)
     return s;
 }
 
+static _Thread_local const char *const *thread_values;
+
+void hki_env_override(const char *const *pairs) { thread_values = pairs; }
+
 const char *hki_env(const char *name)
 {
+    for (const char *const *pair = thread_values; pair && *pair; pair += 2)
+        if (!strcmp(pair[0], name)) return pair[1];
     const bool path = row_of(name)->type == HKI_SETTING_PATH;
     const char *raw = getenv(name);
     if (!raw) return NULL;

@@ -10,6 +10,9 @@
 /* Returns the value without surrounding white space, or NULL if it is unset or blank. A path that
  * exists with such white space keeps it. */
 const char *hki_env(const char *name);
+/* Replaces variables for the calling thread, until it passes NULL. `pairs` has a name and a value
+ * for each, then NULL, and is not copied. */
+void hki_env_override(const char *const *pairs);
 /* Returns `given` unless it is NULL, else the value, else the default, which may be NULL. */
 const char *hki_env_text(const char *name, const char *given);
 /* Returns the path, or NULL if the variable is unset, off, or turns on the default location. */

@@ -54,6 +54,9 @@ HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *);
  * hk_tool_flags_of returns those of a rank, or 0 if there is no such rank. */
 HK_API void hk_tool_bootstrap_set_flags(uint32_t flags);
 HK_API uint32_t hk_tool_flags_of(hk_comm *, int rank);
+/* Replaces environment variables for the calling thread, until it passes NULL. `pairs` has a name
+ * and a value for each, then NULL, and must stay valid. */
+HK_API void hk_tool_bootstrap_set_variables(const char *const *pairs);
 
 /* How this rank reaches the others. The Python binding has a copy of this type. */
 typedef struct hk_tool_routes {

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import torch.distributed as dist
 
-from ... import _bootstrap, _identity
+from ... import _bootstrap, _identity, _variables
 from ..._errors import BootFailed, Invalid, Unsupported
 from ..._handle import Handle
 from ..._library import Config, library
@@ -90,7 +90,9 @@ def settings_of(timeout: timedelta, pg_options: Any) -> Config:
     )
 
 
-def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior, flags: int) -> Joined:
+def _bootstrap_through_store(
+    o: Any, pg_options: Any, behavior: Behavior, flags: int, variables: dict[str, str]
+) -> Joined:
     settings = settings_of(o.timeout, pg_options)
     identity = _job_identity(o)
     deadline = time.monotonic() + o.timeout.total_seconds()
@@ -100,8 +102,10 @@ def _bootstrap_through_store(o: Any, pg_options: Any, behavior: Behavior, flags:
         is_local = o.group_size == 1 or (
             not is_basic and _rendezvous.are_all_local(o.store, o.group_size, o.timeout, identity)
         )
-        made = _bootstrap.create_local_id() if is_local else _bootstrap.create_id()
+        with _variables.overriding(variables):
+            made = _bootstrap.create_local_id() if is_local else _bootstrap.create_id()
 
+    @_variables.overriding(variables)
     def join(at: int) -> int:
         nonlocal made
         if is_basic:
@@ -136,10 +140,10 @@ def digest(value: object) -> str:
 
 def bootstrap(o: Any, pg_options: Any, behavior: Behavior, flags: int = 0) -> Joined:
     """Returns a communicator that shares nothing with earlier ones."""
-    with _gloo_settings.applied(behavior, o.group_rank):
-        handle, name = _bootstrap_through_store(o, pg_options, behavior, flags)
-        if _gloo_settings.is_private():
-            _encrypted.add(name)
+    with _gloo_settings.translated(behavior, o.group_rank) as variables:
+        handle, name = _bootstrap_through_store(o, pg_options, behavior, flags, variables)
+    if _gloo_settings.is_private(variables):
+        _encrypted.add(name)
     return handle, name
 
 
@@ -158,7 +162,7 @@ def bootstrap_from_launcher(timeout: timedelta, pg_options: Any) -> tuple[Handle
 def offering(store: Any, joined: Joined, facts: _selection.Facts) -> Iterator[None]:
     """Gives the communicator to the default group that uses ``store``, or else destroys it."""
     _offered[id(store)] = joined, facts
-    if _gloo_settings.is_private():
+    if _gloo_settings.is_private({}):
         _encrypted.add(joined[1])
     try:
         yield

@@ -7,7 +7,7 @@ import contextlib
 import os
 import socket
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from ... import _values
 from ..._errors import Error
@@ -23,9 +23,9 @@ def wants_tls() -> bool:
     return os.environ.get("GLOO_DEVICE_TRANSPORT") == "TCP_TLS"
 
 
-def is_private() -> bool:
-    """Returns whether a bootstrap at this point gives a communicator that encrypts."""
-    return _values.choice(_SECURITY) == "private"
+def is_private(variables: Mapping[str, str]) -> bool:
+    """Returns whether a bootstrap with these variables gives a communicator that encrypts."""
+    return _SECURITY in variables or _values.choice(_SECURITY) == "private"
 
 
 def unencrypted_parent(rank: int) -> Exception:
@@ -41,61 +41,44 @@ def connects_lazily() -> bool:
 
 
 @contextlib.contextmanager
-def applied(behavior: Behavior, rank: int) -> Iterator[None]:
-    """Translates Gloo's variables to hocket's for a bootstrap, if they apply. Raises Invalid."""
-    if not behavior.reads_gloo_variables:
-        yield
-        return
-    with _interfaces(rank), _encryption(rank):
-        yield
+def translated(behavior: Behavior, rank: int) -> Iterator[dict[str, str]]:
+    """Gives hocket's variables that stand for Gloo's, if those apply. Raises Invalid.
 
-
-@contextlib.contextmanager
-def _variable(name: str, value: str) -> Iterator[None]:
-    os.environ[name] = value
+    Errors of the block then name Gloo's.
+    """
+    variables = {**_interfaces(rank), **_encryption(rank)} if behavior.reads_gloo_variables else {}
     try:
-        yield
-    finally:
-        del os.environ[name]
+        yield variables
+    except Error as error:
+        if _IFNAME in variables:
+            error.args = (str(error).replace(f"{_IFNAME}==", f"{_GLOO_IFNAME}="),)
+        if _SECURITY in variables and _SECURITY in str(error):
+            error.args = (f"{error} ({_TLS} means {_SECURITY}=private)",)
+        raise
 
 
-@contextlib.contextmanager
-def _interfaces(rank: int) -> Iterator[None]:
+def _interfaces(rank: int) -> dict[str, str]:
     names = os.environ.get(_GLOO_IFNAME, "").strip()
     if len(names) < 2 or _values.getenv(_IFNAME):  # Gloo ignores short ones
-        yield
-        return
+        return {}
     known = [name for _, name in socket.if_nameindex()]
     if missing := [name for name in names.split(",") if name.partition(":")[0] not in known]:
         raise Invalid(
             f"rank {rank}: {_GLOO_IFNAME}={names}: there is no interface {missing[0]}: "
             f"choose from {', '.join(known)}, or unset it"
         )
-    try:
-        with _variable(_IFNAME, f"={names}"):
-            yield
-    except Error as error:
-        error.args = (str(error).replace(f"{_IFNAME}==", f"{_GLOO_IFNAME}="),)
-        raise
+    return {_IFNAME: f"={names}"}
 
 
-@contextlib.contextmanager
-def _encryption(rank: int) -> Iterator[None]:
+def _encryption(rank: int) -> dict[str, str]:
     if (name := os.environ.get("GLOO_DEVICE_TRANSPORT") or "TCP") not in ("TCP", "TCP_TLS"):
         text = f"hocket ignores GLOO_DEVICE_TRANSPORT={name}: for encryption, set it to TCP_TLS"
         warnings.warn(text, stacklevel=1)
-    if not wants_tls() or is_private():
-        yield
-        return
+    if not wants_tls() or is_private({}):
+        return {}
     if given := _values.getenv(_SECURITY):
         raise Invalid(
             f"rank {rank}: {_TLS} asks for encryption, but {_SECURITY}={given} has none: "
             f"set {_SECURITY}=private, or unset one of them"
         )
-    try:
-        with _variable(_SECURITY, "private"):
-            yield
-    except Error as error:
-        if _SECURITY in str(error):
-            error.args = (f"{error} ({_TLS} means {_SECURITY}=private)",)
-        raise
+    return {_SECURITY: "private"}

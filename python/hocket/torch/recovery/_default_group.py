@@ -12,7 +12,7 @@ from typing import NoReturn
 
 import torch.distributed as dist
 
-from ... import _bootstrap, _recovery, _values
+from ... import _bootstrap, _recovery, _values, _variables
 from ..._errors import Broken
 from ..._handle import Handle
 from ..._library import library
@@ -112,8 +112,8 @@ def has_joined() -> bool:
 def admit(max_ranks: int) -> Handle | None:
     """Returns a larger communicator than the default group's, if processes wait in join()."""
     backend = default_backend()
-    with _gloo_settings.applied(backend._behavior, backend._rank):
-        return _recovery.admit(backend._handle, max_ranks)
+    with _gloo_settings.translated(backend._behavior, backend._rank) as variables:
+        return _recovery.admit(backend._handle, max_ranks, variables)
 
 
 def join() -> None:
@@ -121,8 +121,8 @@ def join() -> None:
     global _has_joined
     backend = default_backend()
     settings = settings_of(backend._timeout, backend._pg_options)
-    create = library().free.hk_comm_create_env
-    with _gloo_settings.applied(backend._behavior, backend._rank):
+    with _gloo_settings.translated(backend._behavior, backend._rank) as variables:
+        create = _variables.overriding(variables)(library().free.hk_comm_create_env)
         handle = _bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS)
     replace_default_group(handle)
     _has_joined = True
