@@ -21,15 +21,17 @@ import math
 import os
 import struct
 import sys
+import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _call_site, _clock, _compat, _errors, _exit, _teardown, _threads, _uncaught
+from . import _call_site, _clock, _compat, _errors, _exit, _pending, _teardown, _threads, _uncaught
 from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, Routes, library
 
 SLICE_US = 200_000
-_SEND_POLL_SECONDS = 0.02
+_FOREVER_US = (1 << 64) - 1
+_POLL_SECONDS = 0.02
 _UNUSED = ctypes.c_int()
 _UNUSED_AT = ctypes.addressof(_UNUSED)
 _POLLED_IN_ORDER = 256  # up to this many requests, only the oldest is polled
@@ -50,6 +52,17 @@ def note_exit() -> None:
     """Keeps the flight record until the exit code is known."""
     if _handles:
         library().hold.hk_tool_flight_exiting()
+
+
+def hold_daemon_thread() -> None:
+    """Call it before an error is raised. Never returns to a daemon thread while the process exits.
+
+    On Gloo that thread would stay blocked. If it retried, Python could end it inside C++, which
+    aborts the process.
+    """
+    if exiting and not _threads.current_name() and threading.current_thread().daemon:
+        (never := _threads.Lock()).acquire()
+        never.acquire()
 
 
 def _finish_dropped() -> None:
@@ -103,6 +116,7 @@ class Handle:
         "lib",
         "backend",
         "leaves",
+        "suspends_futures",
         "error_suffixes",
         "identity",
         "job_ranks",
@@ -138,6 +152,7 @@ class Handle:
         self._lock = _threads.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
+        self.suspends_futures = False  # at exit, so that threads that wait for them stay blocked
         self.error_suffixes: dict[int, str] = {}  # by status
         self.identity = object()
         self.job_ranks: Sequence[int] = range(self.ranks)  # as its messages give them
@@ -232,9 +247,11 @@ class Handle:
             ) from None
         except BaseException:
             self._interrupted(frame, (keep, arguments), function)
+            hold_daemon_thread()
             raise
         self._frames.append(frame)
         if status:
+            hold_daemon_thread()
             raise self.error(status)
 
     def _new_frame(self) -> Frame:
@@ -284,6 +301,7 @@ class Handle:
             return self.track(frame, keep, post, function is self.lib.hold.hk_send)
         except BaseException:
             self._interrupted(frame, keep)
+            hold_daemon_thread()
             raise
 
     def submit_group(
@@ -398,18 +416,43 @@ class Handle:
         if self.at:
             self.lib.hold.hk_comm_abort(self.at)
 
+    def pending_calls(self) -> list[_pending.Call]:
+        calls = [] if (backend := self.backend) is None else backend.pending_calls()
+        for request in self._pending.copy().values():
+            calls.append((request.sends, request.is_collective, request.issuer, request.waiter))
+        return [_pending.Call(*call) for call in set(calls)]
+
+    def is_in_flight(self) -> bool:
+        """See hk_comm_in_flight."""
+        with self._lock:  # keeps destroy() out
+            return bool(self.at and self.lib.free.hk_comm_in_flight(self.at))
+
+    def has_calls_of_other_threads(self) -> bool:
+        calls = self.pending_calls()
+        return len(_pending.own(calls)) < len(calls)
+
     def finish_sends(self, seconds: float) -> None:
-        """Before destroy(): waits for sends, unless their receivers have called this too."""
+        """Before destroy(): waits for sends, unless their receivers have called this too, or a
+        thread is blocked in them.
+        """
         end = _clock.now() + seconds
         while self._awaits_receivers() and _clock.now() < end:
-            self.finish(_SEND_POLL_SECONDS)
+            self.finish(_POLL_SECONDS)
 
     def _awaits_receivers(self) -> bool:
         with self._lock:  # keeps destroy() out
             if not (self.at and self.lib.hold.hk_comm_closing(self.at)):
                 return False
-            sends = any(request.sends for request in self._pending.copy().values())
-            return sends or (self.backend is not None and bool(self.backend.has_sends()))
+            return any(call.is_send and not call.waiter for call in self.pending_calls())
+
+    def finish_collectives(self, seconds: float, of_all_threads: bool) -> None:
+        """Before destroy(): waits for collectives in which no thread is blocked."""
+        end = _clock.now() + seconds
+        while _clock.now() < end:
+            calls = [c for c in self.pending_calls() if c.is_collective and not c.waiter]
+            if not (calls if of_all_threads else _pending.own(calls)):
+                break
+            self.finish(0.0, _POLL_SECONDS)
 
     def finish(self, seconds: float, collectives: float = 0.0) -> bool:
         """Waits up to ``seconds`` for all unfinished requests, or the larger limit for their kind;
@@ -461,14 +504,26 @@ class Handle:
         """False: not even then, as in a child of fork, or because something else waits on it:
         better leaked than freed under it.
         """
-        if self.finish(seconds):
-            return True
-        while deliver and self.lib.free.hk_comm_in_flight(self.at):
-            if self.finish(SLICE_US / 1e6):
-                return True
-        if self.finish(0.0):
-            return True
-        if self.leaves:
+        end = _clock.now() + seconds
+        while not self.finish(0.0):
+            is_shared = exiting and self.has_calls_of_other_threads()
+            if self.pid != os.getpid():
+                return False
+            if is_shared and not _pending.own(self.pending_calls()):
+                self.suspends_futures = True
+                if self.backend is not None:
+                    self.backend.suspend_futures()
+                return self._end_pending(leaves=True)
+            if (left := end - _clock.now()) > 0:
+                self.finish(min(left, SLICE_US / 1e6))
+            elif deliver and not is_shared and self.lib.free.hk_comm_in_flight(self.at):
+                self.finish(SLICE_US / 1e6)
+            else:
+                return self.finish(0.0) or self._end_pending(self.leaves)
+        return True
+
+    def _end_pending(self, leaves: bool) -> bool:
+        if leaves:
             _teardown.run(lambda: self.lib.free.hk_comm_leave(self.at))
         else:
             self.abort()
@@ -504,6 +559,8 @@ class Request:
         "_status",
         "sends",
         "is_collective",
+        "issuer",
+        "waiter",
         "accesses",
         "done",
     )
@@ -522,6 +579,7 @@ class Request:
         self._post = post
         self.sends = sends
         self.is_collective = False
+        self.issuer, self.waiter = _threads.get_ident(), 0  # see _pending.Call
         self.accesses: Sequence[Any] = ()  # see torch/backend/fallback/_accesses.py
         self._lock = _threads.Lock()
         self._failure: BaseException | None = None
@@ -602,6 +660,8 @@ class Request:
                 self._settle()
                 break
             left = SLICE_US if end is None else min(SLICE_US, int((end - _clock.now()) * 1e6))
+            if is_long and end is None and not _threads.is_main():  # it handles no signals
+                left = _FOREVER_US
             if left <= 0 or status not in (0, WAIT_EXPIRED):
                 break
             status = self._wait_again(left) if is_long else self._ask(handle._wait_free, left)
@@ -630,7 +690,7 @@ class Request:
 
         Raises its failure; WaitExpired after ``seconds``, which leaves the operation as it is.
         """
-        if not self.done and not self.outlast(seconds):
+        if not self.done and not self._block(seconds):
             handle = self._handle
             if os.getpid() != handle.pid:
                 raise handle.errors[_errors.Forked.status](
@@ -641,7 +701,15 @@ class Request:
                 "it goes on"
             )
         if self._failure is not None:
+            hold_daemon_thread()
             raise self._failure
+
+    def _block(self, seconds: float | None) -> bool:
+        try:
+            self.waiter = _threads.get_ident()
+            return self.outlast(seconds)
+        finally:
+            self.waiter = 0
 
     def rest(self) -> None:
         """Waits like outlast(None), asleep without the GIL: what moves is moved by the library's
@@ -655,6 +723,6 @@ class Request:
             if self._frame.slot.value is not None:
                 lib.hold.hk_request_event(self._frame.slot.value, ctypes.addressof(event))
         if event.value:
-            lib.free.hk_event_wait(event.value, (1 << 64) - 1)
+            lib.free.hk_event_wait(event.value, _FOREVER_US)
             lib.hold.hk_event_destroy(event.value)
         self.outlast(None)

@@ -31,6 +31,7 @@ def _unpatched(module: str, name: str) -> Any:
 Lock: Callable[[], threading.Lock] = _unpatched("_thread", "allocate_lock")
 RLock: Callable[[], threading.RLock] = _unpatched("_thread", "RLock")
 sleep: Callable[[float], None] = _unpatched("time", "sleep")
+get_ident: Callable[[], int] = _unpatched("_thread", "get_ident")
 _start_new_thread = _unpatched("_thread", "start_new_thread")
 _local = _unpatched("_thread", "_local")()
 _starting: set[Event] = set()
@@ -57,6 +58,11 @@ class Event:
                 self._lock.release()
             left -= _SLICE_SECONDS
         return self.is_set
+
+
+def is_main() -> bool:
+    """Returns whether this is the thread that runs signal handlers."""
+    return threading.get_native_id() == os.getpid() or get_ident() == threading.main_thread().ident
 
 
 def current_name() -> str:

@@ -130,6 +130,10 @@ class Group:
             _uncaught.note_current()
         self._lifetime.shutdown(self._timeout.total_seconds(), sys.exc_info()[1] is not None)
 
+    def release(self) -> None:
+        """Call it on a group that torch's table does not keep."""
+        self._lifetime.release()
+
     def supports_tensor_alloc(self, device: Any) -> bool:
         return device is None or torch.device(device).type == "cpu"
 

@@ -13,6 +13,7 @@ import os
 import sys
 import weakref
 from collections.abc import Iterator
+from types import CodeType
 from typing import Any
 
 from ... import _clock, _exit, _teardown, _threads
@@ -37,8 +38,15 @@ class Lifetime:
         self.is_shut_down = False
         self.is_abandoned = False  # it was shut down while an exception was being handled
         _open.add(self)
+        self.follow(group)
+
+    def follow(self, group: object) -> None:
+        """Closes the communicator when ``group`` dies."""
         self._finalizer = weakref.finalize(group, self.close)
         self._finalizer.atexit = False  # type: ignore[misc]
+
+    def unfollow(self) -> None:
+        self._finalizer.detach()
 
     def _is_usable(self) -> bool:
         return bool(self._handle.at) and self._handle.pid == os.getpid() and self in _open
@@ -46,18 +54,29 @@ class Lifetime:
     def _limit(self, seconds: float) -> float:
         return min(seconds, self._timeout_seconds)
 
-    def _deliver(self) -> None:
+    def _deliver(self, of_all_threads: bool = False) -> None:
         """Waits for collectives until their timeout, as Gloo's destructor does."""
         if not self._outlives_shutdown or (self.is_abandoned and self.is_shut_down):
             return
         self._handle.finish_sends(0.0 if self.is_shut_down else self._limit(SEND_SECONDS))
-        self._handle.finish(0.0, ABANDONED_SECONDS if self.is_abandoned else math.inf)
+        seconds = ABANDONED_SECONDS if self.is_abandoned else math.inf
+        self._handle.finish_collectives(seconds, of_all_threads)
+
+    def _would_wait_for_other_threads(self) -> bool:
+        """Returns whether close() would: for their data in flight, or for a silent rank."""
+        handle = self._handle
+        return (
+            handle.has_calls_of_other_threads()
+            and handle.is_in_flight()
+            and not handle.finish(self._limit(CLOSE_SECONDS))
+            and handle.is_in_flight()
+        )
 
     def shutdown(self, timeout_seconds: float, in_exception: bool) -> None:
         if not self._is_usable():
             return
         self._timeout_seconds, self.is_abandoned = timeout_seconds, in_exception
-        if not self._outlives_shutdown:
+        if not self._outlives_shutdown and not self._would_wait_for_other_threads():
             return self.close()
         self._deliver()
         self.is_shut_down = True
@@ -74,12 +93,22 @@ class Lifetime:
         """
         if self._is_usable():
             if deliver:
-                self._deliver()
+                self._deliver(of_all_threads=True)
             if not self._outlives_shutdown:
                 self._handle.finish_sends(self._limit(SEND_SECONDS))
             self._handle.destroy(self._limit(CLOSE_SECONDS), self._memory.close, overlaps=True)
-        self._finalizer.detach()  # a reconfigured group outlives its communicators
+        self.unfollow()  # a reconfigured group outlives its communicators
         _open.discard(self)
+
+    def close_before_abrupt_exit(self) -> None:
+        """A thread that closing woke would race with the exit."""
+        if self._is_usable() and self._handle.has_calls_of_other_threads():
+            self._deliver()
+        else:
+            self.close()
+
+    def waiting_threads(self) -> set[int]:
+        return {call.waiter for call in self._handle.pending_calls() if self._is_usable()}
 
     def announce_exit(self) -> None:
         if self._is_usable():
@@ -106,8 +135,23 @@ def retain(backend: Any) -> None:
     _retained.add(backend)
 
 
+def retain_when_dropped(backend: Any) -> None:
+    """Lets a backend notice when the program drops it. It must then call retain_dropped()."""
+    backend._lifetime.unfollow()  # the collector calls finalizers even if the backend survives
+    _retained.discard(backend)
+
+
+def retain_dropped(backend: Any) -> None:
+    backend._lifetime.follow(backend)
+    _retained.add(backend)
+    backend._lifetime.release()
+
+
 def sweep() -> None:
     """Frees the native backends that nothing else refers to, which closes them."""
+    for backend in _retained.copy():
+        backend.release_store_if_dropped()
+    backend = None
     if not _sweep_lock.acquire(blocking=False):
         return
     try:
@@ -178,19 +222,23 @@ def _close_abandoned(bootstrap_ended: _threads.Event) -> None:
 def _close_shut_down() -> None:
     for lifetime in _open.copy():
         if lifetime.is_shut_down:
-            lifetime.close()
+            lifetime.close_before_abrupt_exit()
     _teardown.wait()
 
 
-def _await_woken_threads() -> None:
+def _positions() -> dict[int, tuple[CodeType, int]]:
+    return {thread: (f.f_code, f.f_lasti) for thread, f in sys._current_frames().items()}
+
+
+def _await_woken_threads(blocked: dict[int, tuple[CodeType, int]]) -> None:
     """Lets daemon threads return from the calls that closing has ended.
 
     One that retakes the GIL inside PyTorch during finalization aborts the process.
     """
     end, pause = _clock.now() + EXIT_SECONDS, _threads.Event()
     while _clock.now() < end and any(
-        frame.f_code.co_filename.endswith("distributed_c10d.py")
-        for frame in sys._current_frames().values()
+        at[0].co_filename.endswith("distributed_c10d.py") or at == blocked.get(thread)
+        for thread, at in _positions().items()
     ):
         pause.wait(0.005)
 
@@ -198,13 +246,15 @@ def _await_woken_threads() -> None:
 def _close_at_exit() -> None:
     # Never released: no thread may be inside the library when the interpreter ends.
     _sweep_lock.acquire(timeout=EXIT_SECONDS)
-    had_groups = bool(_open)
-    for lifetime in _open.copy():  # first, since ranks close their groups in different orders
+    lifetimes = _open.copy()
+    waiting = {thread for lifetime in lifetimes for thread in lifetime.waiting_threads()}
+    blocked = {thread: at for thread, at in _positions().items() if thread in waiting}
+    for lifetime in lifetimes:  # first, since ranks close their groups in different orders
         lifetime.announce_exit()
     for lifetime in _open.copy():
         lifetime.close_at_exit()
-    if had_groups:
-        _await_woken_threads()
+    if lifetimes:
+        _await_woken_threads(blocked)
 
 
 def _after_fork() -> None:

@@ -14,7 +14,7 @@ import torch
 from torch import Tensor
 from torch._C._distributed_c10d import AllgatherOptions, Backend
 
-from ... import _compat, _errors, _threads, _uncaught
+from ... import _compat, _errors, _uncaught
 from ... import _handle as _handles
 from .._compile import leave_alone
 from .._errors import BY_STATUS, Invalid
@@ -22,7 +22,7 @@ from ..base import _flight_recorder
 from ..base._behavior import Behavior
 from ..extension import _build
 from . import _connect, _lifetime, _process_group, _reconfigure, _shrink, _sparse
-from ._background import THREAD_NAME, BackgroundRequest
+from ._background import BackgroundRequest
 from ._group import Group, Joined, coalescing_block
 from ._private_buckets import PrivateBuckets, is_private_bucket
 
@@ -31,10 +31,7 @@ extension: Any = _build.load_cached()
 
 def exception(status: int, message: bytes) -> _errors.Error:
     """Returns the Python exception for a C++ one."""
-    is_awaited = _threads.current_name() == THREAD_NAME  # by the exit
-    if _handles.exiting and not is_awaited and threading.current_thread().daemon:
-        # If it retried, Python would end it inside C++, which aborts the process.
-        threading.Event().wait()
+    _handles.hold_daemon_thread()
     return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
 
 
@@ -51,6 +48,7 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
     """The backend for CPU and CUDA tensors inside one of torch's own process groups."""
 
     is_native = True
+    _is_standalone = _is_dropped = False
     _note_exception = staticmethod(_uncaught.note_current)
 
     def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
@@ -74,6 +72,21 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
     def is_used_natively(self) -> bool:
         """Returns whether a process group, or an unfinished Work of the program's, needs it."""
         return bool(self._references > 1 or self._communicator.has_referenced_works())
+
+    def release(self) -> None:
+        """Such a group must release its store with its last reference, to free the port."""
+        self._is_standalone = True
+        _lifetime.retain_when_dropped(self)
+
+    def __del__(self) -> None:
+        if self._is_standalone and not _handles.exiting:
+            self._is_dropped = True
+            self.release_store_if_dropped()
+            _lifetime.retain_dropped(self)
+
+    def release_store_if_dropped(self) -> None:
+        if self._is_dropped and self._references == 1:
+            self._store = None
 
     def shutdown(self) -> None:
         super().shutdown()

@@ -15,6 +15,7 @@ import torch.distributed as dist
 
 from .. import _patches
 from ._group import Group, backend_of
+from ._lifetime import sweep_after
 
 _GLOO = dist.ProcessGroup.BackendType.GLOO
 _CUSTOM = dist.ProcessGroup.BackendType.CUSTOM
@@ -70,6 +71,8 @@ def _never_of_type_gloo(original: Callable[..., None], name: str) -> Callable[..
     def _register_backend(group: Any, device: Any, backend_type: Any, backend: Any = None) -> None:
         is_hocket = backend_type == _GLOO and isinstance(backend, Group)
         original(group, device, _CUSTOM if is_hocket else backend_type, backend)
+        if isinstance(backend, Group) and backend.is_native:
+            sweep_after(group)
         if is_hocket and _type_name(group) == "gloo":
             group._set_default_backend(_CUSTOM)
 

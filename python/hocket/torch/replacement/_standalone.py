@@ -33,7 +33,7 @@ def _new_backend(description: Any, options: Options | None, behavior: Behavior) 
     description.group_id = joined[1]
     backend = _create.new_backend(description, joined, is_native, behavior, is_mixed=False)
     backend._pg_options = options
-    backend._lifetime.release()
+    backend.release()
     return backend
 
 

@@ -288,7 +288,8 @@ class _Completers:
         request, base = item
         request.rest()
         try:
-            base.set_result(None)
+            if not request._handle.suspends_futures:
+                base.set_result(None)
         except RuntimeError:
             pass  # a continuation raised: that is in its own future
         finally:

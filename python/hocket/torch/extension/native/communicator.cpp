@@ -122,12 +122,15 @@ bool Communicator::has_referenced_works()
                        [](const WorkPtr &work) { return work.use_count() > 1; });
 }
 
-bool Communicator::has_sends()
+std::set<std::tuple<bool, bool, pthread_t, pthread_t>> Communicator::pending_calls()
 {
+    std::set<std::tuple<bool, bool, pthread_t, pthread_t>> calls;
+    if (is_inherited()) return calls;
     const std::lock_guard lock(mutex_);
-    return std::any_of(pending_.begin(), pending_.end(), [](const WorkPtr &work) {
-        return work->retrieveOpType() == c10d::OpType::SEND;
-    });
+    for (const WorkPtr &work : pending_)
+        calls.emplace(work->retrieveOpType() == c10d::OpType::SEND, work->is_collective(),
+                      work->issuer, work->waiter.load(std::memory_order_relaxed));
+    return calls;
 }
 
 // Testing a request that is not finished costs system calls. So the whole list is tested only when

@@ -15,7 +15,10 @@
 #include <chrono>
 #include <list>
 #include <mutex>
+#include <pthread.h>
+#include <set>
 #include <thread>
+#include <tuple>
 #include <vector>
 
 namespace hocket {
@@ -53,6 +56,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
     std::atomic<bool> has_packed{false}; // see Operation::plan_packing
+    // Set at exit, so that threads that wait for a future stay blocked.
+    std::atomic<bool> suspends_futures{false};
     TrimGuard trim_guard;
 
     bool is_inherited() const { return generation_ != fork_generation(); }
@@ -68,7 +73,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     bool has_coalesced_calls() const { return coalesced_count_; } // among the pending ones
     // Returns whether the program, or a future, still refers to a pending operation.
     bool has_referenced_works();
-    bool has_sends();
+    // Returns the distinct descriptions of pending operations, as _pending.Call has them.
+    std::set<std::tuple<bool, bool, pthread_t, pthread_t>> pending_calls();
     // Releases the buffers of operations that have finished, in amortized constant time.
     void release_finished();
     // Writes the staged outputs of finished operations whose sequence number is below this one.

@@ -10,7 +10,8 @@
 namespace hocket {
 namespace {
 
-// Beyond this many pending futures, the threads rotate through them.
+// Beyond this many pending futures, the threads rotate through them. So only the first half may
+// sleep without a limit.
 constexpr size_t max_threads = 64;
 constexpr uint64_t rotation_us = 10000;
 // If all of them are in callbacks, these may wait for a queued future, or merely for the GIL. So
@@ -47,7 +48,8 @@ void FutureThreads::grow_if_needed()
     const bool is_extra = threads_ >= max_threads;
     if (queue_.size() <= idle_ || (is_extra && in_callbacks_ < threads_)) return;
     try {
-        std::thread([this, is_extra] { run(is_extra); }).detach();
+        const bool rotates = threads_ >= max_threads / 2;
+        std::thread([this, is_extra, rotates] { run(is_extra, rotates); }).detach();
         threads_++;
     } catch (const std::system_error &) {
         if (!threads_)
@@ -65,7 +67,7 @@ void FutureThreads::add(WorkPtr work)
     queued_.notify_one();
 }
 
-void FutureThreads::run(bool is_extra)
+void FutureThreads::run(bool is_extra, bool rotates)
 {
     block_signals();
     pthread_setname_np(pthread_self(), "hocket-futures");
@@ -80,7 +82,7 @@ void FutureThreads::run(bool is_extra)
         WorkPtr work = std::move(queue_.front());
         queue_.pop_front();
         lock.unlock();
-        const bool is_complete = work->sleep_until_complete(rotation_us);
+        const bool is_complete = work->sleep_until_complete(rotation_us, rotates);
         lock.lock();
         if (!is_complete) {
             queue_.push_back(std::move(work));

@@ -28,7 +28,7 @@ class FutureThreads {
 
   private:
     void grow_if_needed(); // mutex_ is held
-    void run(bool is_extra);
+    void run(bool is_extra, bool rotates);
 
     const unsigned generation_ = fork_generation();
     std::mutex mutex_;

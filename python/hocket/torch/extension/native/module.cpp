@@ -243,7 +243,8 @@ void bind_communicator(py::module_ &module)
         .def("finish", &Communicator::finish, WithoutGil())
         .def("close", &Communicator::close, WithoutGil())
         .def("has_referenced_works", &Communicator::has_referenced_works)
-        .def("has_sends", &Communicator::has_sends)
+        .def("pending_calls", &Communicator::pending_calls)
+        .def("suspend_futures", [](Communicator &self) { self.suspends_futures = true; })
         .def("keep_until_exit", keep_until_exit);
 }
 
@@ -294,9 +295,11 @@ void bind_backend(py::module_ &module)
 
 } // namespace
 
+bool is_main_thread() { return syscall(SYS_gettid) == getpid(); }
+
 void check_signals()
 {
-    if (syscall(SYS_gettid) != getpid() || !Py_IsInitialized()) return;
+    if (!is_main_thread() || !Py_IsInitialized()) return;
     const py::gil_scoped_acquire gil;
     if (!PyErr_CheckSignals()) return;
     if (PyErr_ExceptionMatches(PyExc_KeyboardInterrupt)) hk_tool_python_interrupt();

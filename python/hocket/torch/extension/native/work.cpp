@@ -14,6 +14,7 @@ namespace hocket {
 namespace {
 
 constexpr double slice_seconds = 0.1; // between two checks for Ctrl-C
+constexpr double day_seconds = 86400; // the same for a thread that handles no signals
 constexpr double forever = std::numeric_limits<double>::infinity();
 // Completing a future in another thread takes about spin_seconds: longer than an operation of
 // small_bytes, if the other ranks are there.
@@ -148,7 +149,9 @@ bool Work::wait_until(Stopwatch &stopwatch, double seconds)
     for (bool is_long = false;; is_long = true) {
         const double left = seconds - stopwatch.seconds();
         if (left <= 0) return test();
-        const bool is_done = advance(static_cast<int64_t>(std::min(left, slice_seconds) * 1e6));
+        const bool is_sliced = !is_long || left < forever || is_main_thread();
+        const double slice = is_sliced ? std::min(left, slice_seconds) : day_seconds;
+        const bool is_done = advance(static_cast<int64_t>(slice * 1e6));
         // Ctrl-C may have ended a long wait, through the clean-up of the late rank.
         if (!is_done || is_long) check_signals();
         if (is_done) return true;
@@ -183,6 +186,8 @@ void Work::block(std::chrono::milliseconds timeout)
     const double seconds = to_seconds(timeout);
     const bool starts_timeout = timeout == kNoTimeout;
     if (starts_timeout) set_timeout(communicator_->timeout_us);
+    waiter.store(pthread_self(), std::memory_order_relaxed);
+    const auto leave = c10::make_scope_exit([this] { waiter.store(0, std::memory_order_relaxed); });
     try {
         if (Stopwatch stopwatch; wait_until(stopwatch, seconds)) return;
     } catch (...) {
@@ -270,14 +275,15 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
     return future_;
 }
 
-bool Work::sleep_until_complete(uint64_t timeout_us)
+bool Work::sleep_until_complete(uint64_t timeout_us, bool rotates)
 {
     hk_event *event = nullptr;
     if (const std::lock_guard lock(request_mutex_); request) {
         apply_timeout();
         hk_request_event(request, &event);
     }
-    const bool expired = event && hk_event_wait(event, timeout_us) == HK_WAIT_EXPIRED;
+    const bool expired = event &&
+                         hk_event_wait(event, rotates ? timeout_us : UINT64_MAX) == HK_WAIT_EXPIRED;
     hk_event_destroy(event);
     return !expired && advance(static_cast<int64_t>(timeout_us));
 }
@@ -295,6 +301,7 @@ c10::IValue Work::future_value()
 
 void Work::complete_future()
 {
+    if (communicator_->suspends_futures) return;
     const auto signal = c10::make_scope_exit([this] {
         const std::lock_guard lock(mutex_);
         callbacks_done_ = true;

@@ -20,6 +20,7 @@ class Stopwatch {
     double seconds_ = 0;
 };
 
+bool is_main_thread();
 // Runs Python's signal handlers if this is the main thread, and throws what they raise.
 void check_signals();
 
@@ -40,6 +41,9 @@ class Work final : public c10d::Work {
     uint64_t sequence_number = 0;
     uint64_t record_id = 0; // in the flight recorder; 0: none
 
+    const pthread_t issuer = pthread_self();
+    std::atomic<pthread_t> waiter{0}; // a thread that is blocked in wait(), or 0
+
     // Makes it complete only when these are, the oldest of which is first. Call it before start().
     void follow(std::vector<WorkPtr>);
     // Call it once `request` has been issued, or has already succeeded and is NULL.
@@ -58,8 +62,9 @@ class Work final : public c10d::Work {
     bool test() { return advance(poll); }
     // Returns whether it completed before `stopwatch` reached `seconds`. Ctrl-C interrupts it.
     bool wait_until(Stopwatch &stopwatch, double seconds);
-    // For the future threads: sleeps up to `timeout_us`, and leaves progress to other threads.
-    bool sleep_until_complete(uint64_t timeout_us);
+    // For the future threads: leaves progress to other threads, and sleeps up to `timeout_us`.
+    // Without `rotates` it may sleep longer.
+    bool sleep_until_complete(uint64_t timeout_us, bool rotates);
     // Sets the future's value or error, and runs its callbacks. Call it once, when complete.
     void complete_future();
 
