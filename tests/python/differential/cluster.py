@@ -84,20 +84,27 @@ def _serve(
         is_gloo = backend.name == "gloo"
         stores = (f"file://{store}{number}" for number in itertools.count())
 
-        def initialize() -> Interpreter:
-            dist.init_process_group(name, next(stores), timeout, ranks, rank)
-            assert is_gloo == (backend_of(dist.group.WORLD) is None)
-            return Interpreter(backend.reference, timeout, checkpoints)
+        def initialize(foreign: bool = False) -> Interpreter:
+            with hocket.torch.original() if foreign else contextlib.nullcontext():
+                default = "gloo" if foreign else name
+                dist.init_process_group(default, next(stores), timeout, ranks, rank)
+            assert (is_gloo or foreign) == (backend_of(dist.group.WORLD) is None)
+            return Interpreter(backend.reference, timeout, checkpoints, name)
 
         with hocket.torch.original() if is_gloo else contextlib.nullcontext():
-            interpreter = initialize()
+            interpreter, origin = initialize(), (False, False)
             if backend.setup:
                 backend.setup()
             pipe.send(type(dist.group.WORLD) is dist.ProcessGroup)
             while pipe in wait([pipe, parent.sentinel]):
                 program, expected = pipe.recv()
+                # Groups last from one program to the next, if these create them alike.
+                if origin != (program.foreign, program.from_stores) and dist.is_initialized():
+                    dist.destroy_process_group()
+                origin = program.foreign, program.from_stores
                 if not dist.is_initialized():
-                    interpreter = initialize()
+                    del interpreter
+                    interpreter = initialize(program.foreign)
                 pipe.send(interpreter.run(program, expected))
                 interpreter.exit_if_due()
     except Exception:

@@ -55,6 +55,10 @@ class _Generator:
         event = self._choice(EVENTS + ("leave",) * 8 if settings else EVENTS)
         self._events = [name for name in operations if _bare(name).kind == event]
         self._world = World(self._choice((2, 3, 3, 3, 4, 4, 4) if self._events else (2, 3, 4)))
+        has_subgroups = settings.get("subgroups") != "off"
+        self._foreign, self._from_stores, self._listens = (
+            has_subgroups and self._chance(5) for _ in range(3)
+        )
         self._steps: list[Step] = []
         self._reusable: list[int] = []  # the steps whose results later ones may take
 
@@ -70,7 +74,8 @@ class _Generator:
                     self._reusable.append(len(self._steps))
                 self._steps.append(step)
                 self._world = self._world.after(step)
-        return Program(self._world.ranks, tuple(self._steps))
+        flags = self._foreign, self._from_stores, self._listens
+        return Program(self._world.ranks, tuple(self._steps), *flags)
 
     def _integer(self, low: int, high: int) -> int:
         return int(self._draw(hypothesis.strategies.integers(low, high)))
@@ -88,6 +93,8 @@ class _Generator:
         steps = _placements(name, self._world)
         if self._settings.get("subgroups") == "off":
             steps = [step for step in steps if not step.group]
+        elif (self._foreign or self._from_stores) and _bare(name).kind != "destroy":
+            steps = [step for step in steps if step.group]
         if self._world.departed:
             raises = self._chance(3)
             steps = [step for step in steps if self._raises(step) == raises] or steps

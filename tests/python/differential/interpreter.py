@@ -14,7 +14,7 @@ import torch
 import torch.distributed as dist
 import torch.distributed._functional_collectives as funcol
 
-from differential import gloo_limits, tensors, values
+from differential import gloo_limits, groups, tensors, values
 from differential.call import Call
 from differential.checkpoints import Checkpoints, poll
 from differential.operations import OPERATIONS
@@ -52,8 +52,11 @@ def _kinds(step: Step, world: World, overlaps: bool) -> set[tuple[str, str]]:
 
 
 class Interpreter:
-    def __init__(self, reference: bool, timeout: timedelta, checkpoints: Checkpoints) -> None:
-        """The `reference` interpreter works around Gloo's limits."""
+    def __init__(
+        self, reference: bool, timeout: timedelta, checkpoints: Checkpoints, backend: str
+    ) -> None:
+        """The `reference` interpreter works around Gloo's limits. Subgroups get `backend`."""
+        self._backend = backend
         self._reference = reference
         self._timeout = timeout
         self._checkpoints = checkpoints
@@ -74,7 +77,15 @@ class Interpreter:
         self._world = World(program.ranks)
         for step in program.steps:
             if step.group not in self._groups:
-                self._groups[step.group] = dist.new_group(list(step.group), self._timeout)
+                create = groups.from_store if program.from_stores else groups.derived
+                self._groups[step.group] = create(step.group, self._backend, self._timeout)
+        if not program.listens or self._reference:
+            return self._run_steps(program)
+        gets_command = not program.worlds()[-1].departed
+        with groups.listening(self._backend, self._timeout, gets_command):
+            return self._run_steps(program)
+
+    def _run_steps(self, program: Program) -> Observations:
         for index, step in enumerate(program.steps):
             if step.kind == "leave":
                 self._prepare_departure(program, step)

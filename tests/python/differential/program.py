@@ -11,6 +11,7 @@ from typing import Any
 LAYOUTS = ("contiguous", "offset", "transposed", "sliced", "narrowed", "channels_last", "expanded")
 SUBCLASSES = ("tensor", "parameter", "subclass", "async_collective", "inference")
 COMPLETIONS = ("sync", "wait", "future", "poll", "barrier", "output")
+SERVER_FLAGS = ("foreign", "from_stores", "listens")  # of a Program
 UNWAITED = ("barrier", "output")  # results are read after a barrier, or polled until they appear
 
 
@@ -85,13 +86,16 @@ class World:
 class Program:
     ranks: int
     steps: tuple[Step, ...]
+    foreign: bool = False  # the default group is Gloo's, as it is NCCL's in a GPU job
+    from_stores: bool = False  # subgroups do not derive from the default group
+    listens: bool = False  # threads wait for a command in another group
 
     def worlds(self) -> list[World]:
         """Returns the state before each step, and after the last."""
         return list(itertools.accumulate(self.steps, World.after, initial=World(self.ranks)))
 
     def to_json(self) -> str:
-        return json.dumps({"ranks": self.ranks, "steps": [s.arguments() for s in self.steps]})
+        return json.dumps({**vars(self), "steps": [s.arguments() for s in self.steps]})
 
     @staticmethod
     def from_json(text: str) -> Program:
@@ -102,4 +106,4 @@ class Program:
             return Step(**frozen)
 
         data = json.loads(text)
-        return Program(data["ranks"], tuple(map(step, data["steps"])))
+        return Program(**{**data, "steps": tuple(map(step, data["steps"]))})

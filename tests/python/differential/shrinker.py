@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from differential import gloo_limits
-from differential.program import Program, Step
+from differential.program import SERVER_FLAGS, Program, Step
 
 
 def _without_step(program: Program, index: int) -> Program:
@@ -40,6 +40,9 @@ def _simpler_programs(program: Program) -> Iterator[Program]:
     if len(steps) > 1:
         yield from (replace(program, steps=(replace(step, source=None),)) for step in steps)
         yield from (_without_step(program, index) for index in range(len(steps)))
+    for flag in SERVER_FLAGS:
+        if getattr(program, flag):
+            yield replace(program, **{flag: False})  # type: ignore[arg-type]
     needed = max(2, *(1 + max((step.root, *step.group)) for step in steps))
     yield from (replace(program, ranks=ranks) for ranks in range(needed, program.ranks))
     for index, step in enumerate(steps):

@@ -12,7 +12,7 @@ import torch
 from differential import gloo_limits
 from differential.interpreter import Observations
 from differential.operations import OPERATIONS
-from differential.program import COMPLETIONS, LAYOUTS, SUBCLASSES, Program, Step
+from differential.program import COMPLETIONS, LAYOUTS, SERVER_FLAGS, SUBCLASSES, Program, Step
 
 MAX_GLOO_FAILURE_RATE = 0.01
 
@@ -28,7 +28,13 @@ _REQUIRED = {
     "feature": ("earlier result", "overlap", "alias", "adjacent"),
 }
 # Kinds of programs. The report also lists rarer ones, which a short campaign may lack.
-_KINDS = ("read after a barrier", "polled output", "dropped Work", "sparse, root first")
+_KINDS = (
+    "read after a barrier",
+    "polled output",
+    "dropped Work",
+    "sparse, root first",
+    *SERVER_FLAGS,
+)
 _REPLACEMENT_KINDS = (
     "short message",
     "message of another dtype",
@@ -63,6 +69,7 @@ class Tally:
         """Records a program whose results were equal. Counts steps, but programs for a kind."""
         self.programs.add(program)
         kinds = {f"rank leaves by {step.form}" for step in program.steps if step.kind == "leave"}
+        kinds |= {flag for flag in SERVER_FLAGS if getattr(program, flag)}
         for index, step in enumerate(program.steps):
             features = {name for rank in observations for name in rank.get((index, "features"), ())}
             keys = [
