@@ -44,16 +44,10 @@ static uint32_t size_of(const hki_layout *l, uint32_t group)
 /* The index wraps around. */
 static uint32_t member_of(const hki_layout *l, uint32_t group, uint32_t index)
 {
-    return l ? l->member[l->first[group] + index % size_of(l, group)] : group;
+    return l ? hki_layout_member(l, group, index) : group;
 }
 
-static uint32_t index_of(const hki_layout *l, uint32_t x)
-{
-    uint32_t index = 0;
-    while (member_of(l, group_of(l, x), index) != x)
-        index++;
-    return index;
-}
+static uint32_t index_of(const hki_layout *l, uint32_t x) { return l ? hki_layout_index(l, x) : 0; }
 
 static uint32_t count_sites(const hki_call *c, const hki_layout *sites)
 {

@@ -115,10 +115,10 @@ void hki_latency_measure(hk_comm *comm, hki_link_report *report)
                 .n = (uint32_t)hki_min(l->hosts - 1, HKI_NEXT_HOSTS),
                 .us = report->us};
     for (uint32_t k = 0; k < d.n; k++)
-        d.rank[k] = l->member[l->first[(l->host[me] + k + 1) % l->hosts]];
+        d.rank[k] = hki_layout_first_rank(l, (l->host[me] + k + 1) % l->hosts);
     uint64_t longest_us = 0;
     for (uint32_t h = 0; h < l->hosts; h++)
-        longest_us = hki_max(longest_us, peers[l->member[l->first[h]]]->root_round_trip_us);
+        longest_us = hki_max(longest_us, peers[hki_layout_first_rank(l, h)]->root_round_trip_us);
     if (longest_us >= SITE_US) {
         const uint64_t wait_us = 2 * hki_min(longest_us, MAX_ROUND_TRIP_US) + DIAL_SLACK_US;
         hki_lock_take(&comm->engine->lock);

@@ -12,7 +12,7 @@
 static hki_link_facts facts_of(const hk_comm *comm, const hki_layout *l,
                                const hki_link_facts *of_host, uint32_t host)
 {
-    return of_host ? of_host[host] : comm->routes.peers[l->member[l->first[host]]]->initial;
+    return of_host ? of_host[host] : comm->routes.peers[hki_layout_first_rank(l, host)]->initial;
 }
 
 /* Sets the layout's rates, and returns the most streams of any host. Rates count as different
@@ -64,7 +64,7 @@ static hki_layout *new_layout(const hk_comm *comm, const hki_link_facts *of_host
         hki_layout_set_locality(l, node, l3);
         hki_latency_apply(comm, l);
         for (uint32_t h = 0; h < l->hosts; h++)
-            of[h] = comm->routes.peers[l->member[l->first[h]]]->site;
+            of[h] = comm->routes.peers[hki_layout_first_rank(l, h)]->site;
         hki_layout_set_sites(l, of, comm->peer_block->declares_sites);
         *streams = set_rates(comm, l, of_host, of);
     }
@@ -134,7 +134,7 @@ static struct {
 
 static hki_peer *first_peer(const hk_comm *comm, uint32_t host)
 {
-    return comm->routes.peers[comm->layout->member[comm->layout->first[host]]];
+    return comm->routes.peers[hki_layout_first_rank(comm->layout, host)];
 }
 
 static uint64_t own_machine(const hk_comm *comm)

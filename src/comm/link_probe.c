@@ -47,19 +47,13 @@ typedef struct timing {
     uint64_t own_us, shortest_us, longest_us;
 } timing;
 
-static int first_rank(const hki_layout *l, uint32_t host) { return (int)l->member[l->first[host]]; }
-
 /* Returns the host that is so far after `host`, in the job or in its site. */
 static uint32_t partner(const hki_layout *l, uint32_t host, int distance)
 {
     const hki_layout *sites = l->sites;
     if (!sites) return (host + l->hosts + (uint32_t)distance) % l->hosts;
-    const uint32_t site = sites->host[host], *member = sites->member + sites->first[site],
-                   n = sites->first[site + 1] - sites->first[site];
-    uint32_t i = 0;
-    while (member[i] != host)
-        i++;
-    return member[(i + n + (uint32_t)distance) % n];
+    const uint32_t site = sites->host[host], n = sites->first[site + 1] - sites->first[site];
+    return hki_layout_member(sites, site, hki_layout_index(sites, host) + n + (uint32_t)distance);
 }
 
 static uint32_t rounds_of(const hki_layout *l)
@@ -70,7 +64,7 @@ static uint32_t rounds_of(const hki_layout *l)
 static bool transfers(const hk_comm *c)
 {
     const uint32_t rank = c->routes.shape.rank, host = c->layout->host[rank];
-    return first_rank(c->layout, host) == (int)rank && partner(c->layout, host, 1) != host;
+    return hki_layout_first_rank(c->layout, host) == rank && partner(c->layout, host, 1) != host;
 }
 
 /* Other groups may use the link meanwhile. The interface's counter then shows its rate. */
@@ -92,11 +86,11 @@ static uint64_t send_and_receive(probe *p, size_t bytes)
     hki_signature send = {.op = HKI_SEND,
                           .dtype = HK_U8,
                           .redop = HKI_NO_REDUCTION,
-                          .root = first_rank(l, partner(l, host, (int)p->distance)),
+                          .root = (int)hki_layout_first_rank(l, partner(l, host, (int)p->distance)),
                           .count = bytes};
     hki_signature recv = send;
     recv.op = HKI_RECV;
-    recv.root = first_rank(l, partner(l, host, -(int)p->distance));
+    recv.root = (int)hki_layout_first_rank(l, partner(l, host, -(int)p->distance));
     const uint64_t counted_us = hki_now_us();
     const uint32_t before = hki_interface_received_bytes(address);
     hki_lock_take(&c->engine->lock);

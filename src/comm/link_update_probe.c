@@ -89,7 +89,7 @@ static bool learn(hki_link_update *u)
     const hki_layout *l = c->layout;
     const uint32_t rank = c->routes.shape.rank, host = l->host[rank];
     const char *tune = u->probes_again ? NULL : hki_env_path("HOCKET_TUNE");
-    const uint32_t from_file = tune && l->member[l->first[host]] == rank
+    const uint32_t from_file = tune && hki_layout_first_rank(l, host) == rank
                                    ? hki_tuned_load_rate(tune, c->routes.peers[rank]->host)
                                    : 0;
     for (uint32_t attempt = 0; attempt < RETRIES; attempt++) {
@@ -101,7 +101,7 @@ static bool learn(hki_link_update *u)
         hki_sleep_us(-1, RETRY_US + (uint32_t)(hki_mix(c->routes.shape.uid, attempt) % RETRY_US));
     }
     hki_link_facts own = hki_link_probe(c);
-    if (l->member[l->first[host]] != rank) own.mb_per_s = 0;
+    if (hki_layout_first_rank(l, host) != rank) own.mb_per_s = 0;
     if (from_file) own.mb_per_s = from_file;
     if (!hki_link_share(c, own, u->of_host) || !has_all_rates(u)) return false;
     /* The file has no place for streams, so such links are probed by every job. */

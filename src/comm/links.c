@@ -18,7 +18,8 @@ static bool has_links(const hk_comm *comm)
     hki_peer *const *peers = comm->routes.peers;
     for (uint32_t h = 1; h < l->hosts; h++)
         for (uint32_t k = 0; k < h; k++)
-            if (peers[l->member[l->first[h]]]->machine == peers[l->member[l->first[k]]]->machine)
+            if (peers[hki_layout_first_rank(l, h)]->machine ==
+                peers[hki_layout_first_rank(l, k)]->machine)
                 return false;
     return l->hosts > 1;
 }
@@ -36,7 +37,7 @@ static hki_link_report own_report(hk_comm *comm, const hki_handshake *h)
     if (h->transport_end && h->transport_end->latency_ns) {
         own.mb_per_s = h->transport_end->mb_per_s;
         own.latency_ns = h->transport_end->latency_ns;
-    } else if (l->member[l->first[l->host[h->rank]]] == h->rank && has_links(comm)) {
+    } else if (hki_layout_first_rank(l, l->host[h->rank]) == h->rank && has_links(comm)) {
         hki_lock_take(&comm->engine->lock);
         const hki_link_facts stored = hki_link_stored(comm);
         hki_lock_give(&comm->engine->lock);
@@ -53,10 +54,10 @@ static void take_rates(hk_comm *comm, const hki_link_report *all)
 {
     const hki_layout *l = comm->layout;
     for (uint32_t h = 0; h < l->hosts; h++)
-        if (!all[l->member[l->first[h]]].mb_per_s) return;
+        if (!all[hki_layout_first_rank(l, h)].mb_per_s) return;
     for (uint32_t r = 0; r < l->ranks; r++) {
         hki_peer *p = comm->routes.peers[r];
-        const hki_link_report *first = &all[l->member[l->first[l->host[r]]]];
+        const hki_link_report *first = &all[hki_layout_first_rank(l, l->host[r])];
         p->initial = (hki_link_facts){first->mb_per_s, hki_min(first->streams, HKI_SOCKETS)};
         if (all[r].latency_ns) p->latency_ns = all[r].latency_ns;
     }
@@ -102,7 +103,7 @@ static void log_sites(const hk_comm *comm)
     const hki_layout *l = comm->layout;
     for (uint32_t site = 0; l->sites && site < l->sites->hosts; site++) {
         const uint32_t first = l->sites->first[site];
-        const hki_peer *p = comm->routes.peers[l->member[l->first[l->sites->member[first]]]];
+        const hki_peer *p = comm->routes.peers[hki_layout_first_rank(l, l->sites->member[first])];
         HKI_LOG(INFO, INIT, 0, "%s site %s%shas %u hosts, among them %s",
                 l->declares_sites ? "declared" : "detected", p->site_name, *p->site_name ? " " : "",
                 l->sites->first[site + 1] - first, p->host);

@@ -82,8 +82,6 @@ static hk_status reject_mixed(const hki_link_report *all, uint32_t ranks, uint32
     return HK_BOOT;
 }
 
-static uint32_t first_rank(const hki_layout *l, uint32_t host) { return l->member[l->first[host]]; }
-
 static int by_name(const void *a, const void *b)
 {
     const host_site *x = a, *y = b;
@@ -96,7 +94,7 @@ static uint32_t sort_hosts(const hki_layout *l, const site_address *address, uin
                            host_site *sorted)
 {
     for (uint32_t h = 0; h < l->hosts; h++) {
-        const char *text = address[first_rank(l, h)].text;
+        const char *text = address[hki_layout_first_rank(l, h)].text;
         int n = 0;
         for (uint32_t dots = 0; text[n] && (dots += text[n] == '.') < levels;)
             n++;
@@ -133,8 +131,8 @@ static bool is_copied(const hk_comm *comm, const host_site *sorted)
     const hki_layout *l = comm->layout;
     for (uint32_t i = 1; i < l->hosts; i++)
         if (!strcmp(sorted[i].name, sorted[i - 1].name) &&
-            comm->routes.peers[first_rank(l, sorted[i].host)]->machine !=
-                comm->routes.peers[first_rank(l, sorted[i - 1].host)]->machine)
+            comm->routes.peers[hki_layout_first_rank(l, sorted[i].host)]->machine !=
+                comm->routes.peers[hki_layout_first_rank(l, sorted[i - 1].host)]->machine)
             return true;
     return false;
 }
@@ -166,7 +164,7 @@ static hk_status assign_by_name(hk_comm *comm, const site_address *address, host
 {
     const hki_layout *l = comm->layout;
     for (uint32_t r = 0; r < l->ranks; r++) {
-        const uint32_t first = first_rank(l, l->host[r]);
+        const uint32_t first = hki_layout_first_rank(l, l->host[r]);
         if (!strcmp(address[r].text, address[first].text)) continue;
         snprintf(text, HKI_LINKS_TEXT,
                  "ranks %u and %u share a host, but HOCKET_SITE is '%.63s' and '%.63s': give all "

@@ -85,7 +85,7 @@ static int merge_links(const char *old, void *arg, char **text)
     hki_host_rate *links = hki_alloc(l->hosts * sizeof *links);
     if (!links) return -ENOMEM;
     for (uint32_t h = 0; h < l->hosts; h++) {
-        const hki_peer *p = rates->comm->routes.peers[l->member[l->first[h]]];
+        const hki_peer *p = rates->comm->routes.peers[hki_layout_first_rank(l, h)];
         snprintf(links[h].host, sizeof links[h].host, "%s", p->host);
         links[h].mb_per_s = rates->of_host[h].mb_per_s;
     }

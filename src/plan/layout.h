@@ -75,6 +75,27 @@ void hki_layout_print_rates(const hki_layout *, hki_writer *);
 /* NULL equals only NULL. */
 bool hki_layout_same(const hki_layout *, const hki_layout *);
 
+static inline uint32_t hki_layout_first_rank(const hki_layout *l, uint32_t host)
+{
+    return l->member[l->first[host]];
+}
+
+/* Returns a host's rank with this index, which wraps around. */
+static inline uint32_t hki_layout_member(const hki_layout *l, uint32_t host, uint32_t index)
+{
+    return l->member[l->first[host] + index % (l->first[host + 1] - l->first[host])];
+}
+
+/* Returns a rank's index among those of its host. */
+static inline uint32_t hki_layout_index(const hki_layout *l, uint32_t rank)
+{
+    const uint32_t *member = l->member + l->first[l->host[rank]];
+    uint32_t index = 0;
+    while (member[index] != rank)
+        index++;
+    return index;
+}
+
 /* Several hosts, and several ranks on at least one of them? */
 static inline bool hki_layout_hierarchical(const hki_layout *l)
 {
