@@ -126,6 +126,16 @@ typedef struct hki_run {
     uint32_t steps_done; /* over all chunks, for reports */
 } hki_run;
 
+/* Returns how many pointers a run's `places`, `sources` and `marks` take together. */
+static inline size_t hki_run_lists_length(size_t ranks) { return 4 * ranks + 2; }
+
+static inline void hki_run_set_lists(hki_run *r, void **lists, size_t ranks)
+{
+    r->places = lists;
+    r->sources = (const void **)lists + ranks + 1;
+    r->marks = (uint32_t *)(lists + 3 * ranks + 1);
+}
+
 /* Lays out temporary blocks for width w and derives what steps need. The plan, whose hazards are
  * ready, belongs to the program from here on. false: no memory. */
 bool hki_program_init(hki_program *, hki_plan *, size_t slot_bytes);
@@ -141,7 +151,7 @@ static inline size_t hki_program_temp_bytes(const hki_program *g)
 }
 
 /* temp: hki_program_temp_bytes. done: hki_program_done_bytes, aligned to 8.
- * The caller sets `sources`, `places` and `marks` before the first step. */
+ * The caller calls hki_run_set_lists before the first step. */
 void hki_run_start(hki_run *, const hki_program *, hki_port *, const void *in, void *out,
                    void *temp, void *done, uint64_t fingerprint);
 /* The same program, port and working memory once more, after a run that is done. */

@@ -59,14 +59,19 @@ void hki_channel_transfer(hk_request *t)
     hki_task_enqueue(t->tasks, t);
 }
 
+bool hki_store_grow(hki_store *store, size_t bytes)
+{
+    if (bytes <= store->bytes) return true;
+    void *fresh = hki_alloc_unset(bytes);
+    if (!fresh) return false;
+    hki_free(store->at);
+    *store = (hki_store){fresh, bytes};
+    return true;
+}
+
 static bool provide(const hki_store *have, hki_store *next, size_t want)
 {
-    if (want <= have->bytes || want <= next->bytes) return true;
-    void *fresh = hki_alloc_unset(want);
-    if (!fresh) return false;
-    hki_free(next->at);
-    *next = (hki_store){fresh, want};
-    return true;
+    return want <= have->bytes || hki_store_grow(next, want);
 }
 
 static bool provide_for(hki_tasks *tasks, const hki_program *g)
@@ -117,9 +122,7 @@ void hki_task_begin_run(hk_request *t, const void *in, void *out)
     void *temp = take(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g));
     void *done = take(&ch->done, &ch->next_done, hki_program_done_bytes(g));
     hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);
-    t->run.sources = ch->sources;
-    t->run.places = ch->places;
-    t->run.marks = ch->marks;
+    hki_run_set_lists(&t->run, ch->lists, tasks->routes->shape.ranks);
     t->run.residual = t->residual;
     t->run.fetched = false;
     t->run.coding = (hki_encoded){.now_ns = g->plan->call.codec ? hki_now_ns : NULL};

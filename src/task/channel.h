@@ -21,9 +21,7 @@ typedef struct hki_channel {
     hk_request *ahead;              /* the last one behind the head that has begun to send */
     hki_store temp, done;           /* of the task that runs */
     hki_store next_temp, next_done; /* larger ones, for a task that waits */
-    const void **sources;
-    void **places;
-    uint32_t *marks;
+    void **lists;                   /* for hki_run_set_lists */
 } hki_channel;
 
 /* Sets the first channel of the next collective on high-latency links. Each channel then carries
@@ -34,6 +32,8 @@ void hki_channel_transfer(hk_request *);
 /* Makes sure that a task of that program finds its working memory on any channel: what can fail
  * fails before anything is submitted. false: no memory. */
 bool hki_task_prepare(struct hki_tasks *, hki_entry *);
+/* Makes a store at least so large, and discards its contents. false: no memory; it is unchanged. */
+bool hki_store_grow(hki_store *, size_t bytes);
 /* Returns the pages beyond the first `kept` bytes of a finished run's temporary memory. */
 void hki_trim_temp(const hki_run *, size_t kept);
 /* Starts the task's plan on these buffers, with its channel's working memory. */

@@ -46,12 +46,11 @@ static uint32_t own_threads(const hki_tasks *tasks)
 
 static hki_call_part *new_part(size_t ranks)
 {
-    hki_call_part *part = hki_alloc(sizeof *part + (4 * ranks + 2) * sizeof(void *) + ranks);
+    const size_t length = hki_run_lists_length(ranks);
+    hki_call_part *part = hki_alloc(sizeof *part + length * sizeof(void *) + ranks);
     if (!part) return NULL;
-    part->run.places = part->lists;
-    part->run.sources = (const void **)part->lists + ranks + 1;
-    part->run.marks = (uint32_t *)(part->lists + 3 * ranks + 1);
-    part->port.in = (hki_part_channel *)(part->lists + 4 * ranks + 2);
+    hki_run_set_lists(&part->run, part->lists, ranks);
+    part->port.in = (hki_part_channel *)(part->lists + length);
     return part;
 }
 
@@ -147,15 +146,6 @@ static hki_go connect_channel(const hk_request *t, uint32_t c)
     return (hki_go)worst;
 }
 
-static bool provide_memory(hki_store *memory, size_t bytes)
-{
-    if (memory->bytes >= bytes) return true;
-    hki_free(memory->at);
-    memory->at = hki_alloc_unset(bytes);
-    memory->bytes = memory->at ? bytes : 0;
-    return memory->at;
-}
-
 /* Moves all parts that have not begun to their worker channels, once all of these are connected. So
  * the usual channel carries a prefix of a call's messages. */
 static void connect_parts(const hk_request *t)
@@ -172,7 +162,7 @@ static void connect_parts(const hk_request *t)
                  done = hki_program_done_bytes(&t->entry->program);
     for (uint32_t k = 1; k <= parts; k++) {
         hki_call_part *part = call->parts[k];
-        const bool has_memory = provide_memory(&part->memory, temp + done); /* or for later calls */
+        const bool has_memory = hki_store_grow(&part->memory, temp + done); /* or for later calls */
         if (k <= call->oldest) continue;
         part->port.out = HKI_WORKER_CHANNEL;
         if (has_memory) start_part(t, k, part->memory.at, (uint8_t *)part->memory.at + temp);

@@ -21,10 +21,8 @@ bool hki_tasks_open(hki_tasks *tasks)
     tasks->record.entry = &tasks->record.private_entry;
     for (uint8_t c = 0; c < HKI_CHANNELS; c++) {
         hki_channel *ch = &tasks->channels[c];
-        ch->sources = hki_alloc(2 * ranks * sizeof(void *));
-        ch->places = hki_alloc((ranks + 1) * sizeof(void *));
-        ch->marks = hki_alloc((ranks + 1) * sizeof(uint32_t));
-        if (!ch->sources || !ch->places || !ch->marks) return false;
+        ch->lists = hki_alloc(hki_run_lists_length(ranks) * sizeof *ch->lists);
+        if (!ch->lists) return false;
         tasks->fast_path[c] =
             (hk_request){.tasks = tasks, .kind = HKI_TASK_COLLECTIVE, .channel = c, .held = true};
     }
@@ -42,9 +40,7 @@ void hki_tasks_close(hki_tasks *tasks)
         hki_free(ch->done.at);
         hki_free(ch->next_temp.at);
         hki_free(ch->next_done.at);
-        hki_free(ch->sources);
-        hki_free(ch->places);
-        hki_free(ch->marks);
+        hki_free(ch->lists);
     }
     hki_parallel_free(&tasks->parallel);
     hki_staging_close(tasks);
