@@ -75,7 +75,8 @@ HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo)
                                    {a->traits & HKI_REDUCES_ONCE    ? 1
                                     : a->traits & HKI_REDUCES_TWICE ? 2
                                                                     : 0},
-                                   !!(a->traits & HKI_BY_HOST)};
+                                   !!(a->traits & HKI_BY_HOST),
+                                   !!(a->traits & HKI_BY_SITE)};
             return 1;
         }
     }

@@ -160,7 +160,7 @@ static void fill(const sim_options *o, uint32_t ranks, sim_table *t)
     for (size_t i = 0; t->nrows < 32 && hk_tool_algo_at(i, &a); i++) {
         if (strcmp(a.op, o->op.name) || (o->algorithm && strcmp(a.name, o->algorithm))) continue;
         /* Their ranks are not alike, so they take long to simulate, and no job would use them. */
-        if (!o->algorithm && !o->locality.sites && !strncmp(a.name, "site_", 5)) continue;
+        if (!o->algorithm && !o->locality.sites && a.by_site) continue;
         sim_row *row = &t->rows[t->nrows++];
         row->algorithm = a.name;
         for (size_t k = 0; k < o->nbytes; k++) {

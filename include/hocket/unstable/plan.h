@@ -63,6 +63,7 @@ typedef struct hk_tool_algo {
      * reductions, twice; 0: not stated */
     HK_ALIASES(int roundings, folds;);
     int by_host;      /* 1: it is for several hosts */
+    int by_site;      /* 1: it is for several sites */
 } hk_tool_algo;
 HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo);
 
