@@ -111,13 +111,13 @@ static void log_sites(const hk_comm *comm)
 }
 
 /* The codec `auto` decides the results, so it gets its rate before the first call. Groups that
- * derive from this one start with the rates too. */
+ * derive from this one start with the rates too. With declared sites, it needs no rate. */
 static void probe_for_codec(hk_comm *comm, const hki_link_report *all)
 {
     uint32_t flags = 0;
     for (uint32_t r = 0; r < comm->layout->ranks; r++)
         flags |= all[r].flags;
-    if (!(flags & HKI_WIRE_AUTO)) return;
+    if (!(flags & HKI_WIRE_AUTO) || comm->layout->declares_sites) return;
     hki_link_update_now(comm, hki_min(comm->settings.init_timeout_us, PROBE_TIMEOUT_US), false);
     hki_lock_take(&comm->engine->lock);
     for (uint32_t r = 0; comm->layout->slowest_rate && r < comm->layout->ranks; r++) {

@@ -288,3 +288,12 @@ def test_auto_gets_a_rate():
     hosts(2, "400mbit")
     run([0, 1], from_the_first_call, HOCKET_WIRE="auto")
     run([0, 1], per_call)
+
+
+@isolated
+def test_auto_needs_no_rate_with_declared_sites():
+    def work(comm):
+        assert not rate(comm)
+
+    hosts(2)
+    run([0, 1], work, HOCKET_WIRE="auto", HOCKET_SITE="a")
