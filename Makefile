@@ -322,10 +322,11 @@ docs-check: all
 	@scripts/check_links
 	@$(PYTEST) tests/packaging/test_docs.py
 
-# Redraws the algorithms and the trace page in docs/pictures.
-pictures: all
+# Redraws the algorithms, the trace page and `hocket top` in docs/pictures.
+pictures: all python
 	@scripts/with_browser $(BUILD_DIR) scripts/pictures $(BUILD_DIR)/bin/hocket
 	@scripts/with_browser $(BUILD_DIR) tests/cli/test_trace_page.py docs/pictures/trace_page.png
+	@scripts/with_browser $(BUILD_DIR) scripts/top_picture $(BUILD_DIR) docs/pictures/top.png
 
 clean:
 	@rm -rf build build-*
