@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterator
 from statistics import median
 from typing import NamedTuple
@@ -15,7 +16,7 @@ VERDICTS = "faster", "undecided", "slower"
 # The README's columns, and their names in the manual's tables.
 SETTINGS = {
     "hocket": ("hocket", "hocket vs. Gloo"),
-    "with `HOCKET_OPTIMIZE=1`": ("OPTIMIZE=1", "switch vs. Gloo"),
+    "with `HOCKET_OPTIMIZE=1`": ("OPTIMIZE=1", "optimized vs. Gloo"),
     "and fp8 (lossy)": ("OPTIMIZE=1 GRADIENT_WIRE=fp8",),
 }
 ONE_HOST = "one host"
@@ -109,10 +110,37 @@ def range_text(speedups: list[float]) -> str:
     return "-".join(dict.fromkeys(ends))
 
 
+def site_row() -> list[str]:
+    """Covers the f32 all_reduce of each layout with two sites."""
+    rows: list[dict[str, str]] = []
+    for _, hosts, column, text in cells_of("sites"):
+        if column == "call":
+            rows.append({"layout": hosts.partition(",")[0]})
+        rows[-1][column] = text.split()[0]
+    rows = [row for row in rows if row["call"] == "all_reduce" and len(set(row["layout"])) == 2]
+    exact, lossy = (
+        range_text([value(row["Gloo"]) / value(row[variant]) for row in rows])
+        for variant in ("named", "fp8")
+    )
+    return ["all_reduce, two sites", exact, "", lossy]
+
+
 def figures() -> str:
     rows = [[job, *map(range_text, of.values())] for job, of in step_speedups().items()]
-    caption = "Speedup of a training step over Gloo, from the worst model to the best"
-    return table(caption, ["", *SETTINGS], rows)
+    caption = "Speedup over Gloo on emulated links, from the worst case to the best"
+    *_, (_, _, _, with_cores) = cells_of("cores-step")
+    note = (
+        "DDP and FSDP2 are [training steps](docs/benchmarks.md#training-steps) of two models, on "
+        "two ranks with one Xeon core each. Ranges include results within noise. Gains depend on "
+        "the CPU, and shrink with batches above 128 or 256 tokens per rank. With eight emulated "
+        "cores per rank, DDP with `HOCKET_OPTIMIZE` "
+        f"[gains {value(with_cores):.1f}](docs/benchmarks.md#worker-threads). On one host, "
+        "hand-tuned Gloo gets most of that variable's gain. The last row has eight hosts with "
+        "[`HOCKET_SITE`](docs/benchmarks.md#sites), and uplinks of 100 Mbit/s. fp8 is "
+        "[`HOCKET_GRADIENT_WIRE=fp8`](docs/guides/slow-networks.md)."
+    )
+    text = textwrap.fill(note, 100, break_on_hyphens=False)
+    return f"{table(caption, ['', *SETTINGS], [*rows, site_row()])}\n{text}\n"
 
 
 def speedup_table(summarized: list[Row]) -> str:
@@ -120,7 +148,8 @@ def speedup_table(summarized: list[Row]) -> str:
     for row in summarized:
         worst, *_ = cases = sorted(row.cases())
         counts = ", ".join(str(sum(case.verdict == v for case in cases)) for v in VERDICTS)
-        rows.append([row.label, row.median(), f"{two_digits(worst.speedup)}: {worst.name}", counts])
+        speedup = "~" * (worst.verdict == "undecided") + two_digits(worst.speedup)
+        rows.append([row.label, row.median(), f"{speedup}: {worst.name}", counts])
     return table("Speedups on one host", ["", "median", "worst", ", ".join(VERDICTS)], rows)
 
 

@@ -9,7 +9,8 @@ from typing import NamedTuple
 
 from why_faults import Fault
 
-NOBODY, BOTH, EXIT = "blames nobody", "names both ranks", "first takes an exit for a missing call"
+NOBODY, BOTH = "blames nobody", "names both ranks"
+EXIT = "calls a sys.exit a missing call until the process ends"
 PHRASES = {
     "died": r"\bdied\b",
     "stopped": r"\bstopped\b",
