@@ -131,12 +131,12 @@ def figures() -> str:
     *_, (_, _, _, with_cores) = cells_of("cores-step")
     note = (
         "DDP and FSDP2 are [training steps](docs/benchmarks.md#training-steps) of two models, on "
-        "two ranks with one Xeon core each. Ranges include results within noise. Gains depend on "
-        "the CPU, and shrink with batches above 128 or 256 tokens per rank. With eight emulated "
-        "cores per rank, DDP with `HOCKET_OPTIMIZE` "
+        "two ranks with one Xeon core each. Batches above 128 or 256 tokens per rank gain less. "
+        "With eight emulated cores per rank, DDP with `HOCKET_OPTIMIZE` "
         f"[gains {value(with_cores):.1f}](docs/benchmarks.md#worker-threads). On one host, "
-        "hand-tuned Gloo gets most of that variable's gain. The last row has eight hosts with "
-        "[`HOCKET_SITE`](docs/benchmarks.md#sites), and uplinks of 100 Mbit/s. fp8 is "
+        "hand-tuned Gloo gets most of that variable's gain. The last row has named "
+        "[sites](docs/benchmarks.md#sites) with 100 Mbit/s uplinks. Gains depend on the CPU, and "
+        "some are within noise. fp8 is "
         "[`HOCKET_GRADIENT_WIRE=fp8`](docs/guides/slow-networks.md)."
     )
     text = textwrap.fill(note, 100, break_on_hyphens=False)

@@ -37,7 +37,8 @@ def write_block(page: Path, name: str, text: str) -> None:
 def origin_text(revision: str, machine: str, release: str) -> str:
     """The section "Machine" has the whole name of a CPU."""
     processor = " ".join(machine.replace("(R)", "").split()[:2])
-    return f"{processor}, {release} at {revision}"
+    family = "".join(f" ({name})" for name in re.findall(r"family \d+", machine))
+    return f"{processor}{family}, {release} at {revision}"
 
 
 def write_origins(page: Path) -> None:
