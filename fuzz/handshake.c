@@ -82,7 +82,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const struct {
         uint16_t at, bytes;
-    } settings[] = {{4, 4}, {16, 12}, {56, 8}, {616, 8}}; /* docs/internals/protocol.md */
+    } settings[] = {{4, 4}, {16, 12}, {56, 8}, {616, 8}}; /* src/bootstrap/handshake.c */
     uint8_t table[MOST_RANKS * ROW];
     const uint32_t ranks = (uint32_t)hki_min(size / ROW, MOST_RANKS);
     if (size) check_codec(data, size);

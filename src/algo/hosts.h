@@ -21,7 +21,22 @@
  * A block of a rank belongs to this rank, and so does a part of a vector if all hosts have as many
  * ranks and shares are not halved. So reduce_scatter and all_gather give the bits of all_reduce.
  * Otherwise all hosts own equal shares of a vector, because each has one link, or shares by the
- * rates of their links. */
+ * rates of their links.
+ *
+ * Hierarchical algorithms handle any placement. Falling back to a flat ring on uneven hosts
+ * would multiply the traffic on the busiest link. Changing a rail's agent would deadlock with
+ * two slots. Limits: one link per host is assumed, and agents on small hosts have several
+ * partners.
+ *
+ * NUMA nodes and L3 groups nest inside the same phases. Each level adds a copy of 1/k of the
+ * data for groups of k ranks, so groups below 4 are not used. Limit: a socket with several NUMA
+ * nodes is not a level.
+ *
+ * Hosts with slower links own less of the vector. With H hosts, one that owns a fraction x of n
+ * bytes sends (1 - x) n + (H-1) x n. For link rates B on one switch, the bound
+ * T = n max(1 / min B, 2 (H-1) / sum B) is reached at x = (T B / n - 1) / (H-2).
+ * `hierarchical_direct` uses these shares, in 24ths of an equal share. It halves long shares, so
+ * that results of one half return while the other is sent. */
 #ifndef HKI_HOSTS_H
 #define HKI_HOSTS_H
 

@@ -2,7 +2,12 @@
  *
  * Lets a direct algorithm sum in the order of another one, the call's reference. One rank gets all
  * operands of an element, so it can repeat the reductions that the reference spreads over the
- * ranks. The operands are the ranks' inputs, or the hosts' sums if both algorithms are by host. */
+ * ranks. The operands are the ranks' inputs, or the hosts' sums if both algorithms are by host.
+ *
+ * Measurements select only among algorithms with the same bits. The reference is the algorithm that
+ * the rules give without measurements. One order for all algorithms would be simpler, but would
+ * rule out rings and trees on a LAN. Limit: a call with a codec always takes the reference, because
+ * the owner of a part does not quantize its own contribution. */
 #ifndef HKI_ORDER_H
 #define HKI_ORDER_H
 

@@ -6,7 +6,12 @@
  * 1999).
  *
  * One rank of each host, and one host of each site, is a block's agent there. Agents differ between
- * blocks, which spreads the traffic over all links. Without sites, each host counts as one. */
+ * blocks, which spreads the traffic over all links. Without sites, each host counts as one.
+ *
+ * One tree serves every operation, upwards or downwards. Its rounds between sites are pipeline
+ * stages at any latency, so the uplinks stay busy while the sites sum. Limits: there is one
+ * level of sites, and nothing paces to an uplink's rate; TCP and the pipeline's depth bound what
+ * is in flight. */
 #ifndef HKI_SITES_H
 #define HKI_SITES_H
 

@@ -21,7 +21,8 @@ uint32_t hki_rank_set_next(const hki_rank_set *, uint32_t from);
 void hki_rank_set_text(const hki_rank_set *, hki_writer *out);
 
 /* Writes the count, then the gap before and the length of each range, as Elias gamma codes. Keeps
- * the lowest ranges if `bytes` is too small; 6 bytes plus 1.5 bits per rank always suffice. */
+ * the lowest ranges if `bytes` is too small; 6 bytes plus 1.5 bits per rank always suffice. The
+ * codes fill each byte from bit 0, and the first gap is stored plus 1. */
 void hki_rank_set_pack(const hki_rank_set *, uint8_t *out, size_t bytes);
 /* Accepts any input. */
 void hki_rank_set_unpack(const uint8_t *in, size_t bytes, hki_rank_set *);

@@ -79,6 +79,30 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 
 /* ---- Hellos */
 
+/* Offset, size of each field, and the fields. Those with a star must match on all ranks.
+ *
+ *   0    4  Library version*, wire version*, PID, CPU quota (0: none), transport id* (0 auto,
+ *           1 shm, 2 tcp, 3 ib), determinism* (low half: 0 run, 1 strict, 2 relaxed) and log2 of
+ *           the device pool* (high half)
+ *  24    1  Slots*, threads, log2 of HOCKET_THREAD_BYTES, HOCKET_SOCKETS * 2 (0: auto) + 1 if
+ *           those threads add to `auto`
+ *  28    2  Shares-memory, copy profile
+ *  32    8  Host key, segment token, nonce (rank 0 only)
+ *  56    4  Slot bytes* (0: default), eager limit*
+ *  64    8  Machine key
+ *  72   64  Host name
+ * 136   32  Doorbell socket name
+ * 168   48  Start of the algorithm override
+ * 216    4  NUMA node, first CPU of the L3 cache; 8,192 or more if unknown
+ * 224    8  Id of the cgroup that has the quota
+ * 232  256  Up to 16 IPv6 or IPv4-mapped addresses
+ * 488  128  CPU mask, modulo 1,024
+ * 616    8  Hash of the algorithm override*
+ * 624   32  Job key (rank 0 only)
+ * 656    2  Capability bits: 1 libsodium, 2 AEGIS-128L, 4 secret file
+ * 658    2  Security*: 0 default, 1 secret, 2 private
+ * 660    4  Rank in the hocket run job, or 0xffffffff
+ * 664    8  PID namespace, inode of the launcher's header file; 0 if unknown */
 void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSHAKE_HELLO])
 {
     const uint32_t halves = h->strict | (uint32_t)h->device_pool_log2 << 16;

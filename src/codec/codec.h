@@ -9,7 +9,19 @@
  * Values are encoded in blocks of `block`, each by itself: the bytes of two runs of whole blocks,
  * one behind the other, are those of both runs encoded at once. Only the last block may be shorter.
  *
- * All functions are pure, work in this thread, allocate nothing, and need no alignment. */
+ * All functions are pure, work in this thread, allocate nothing, and need no alignment.
+ *
+ * Plan steps encode and decode, between hosts or declared sites only. Compressing before the
+ * call would need a summable format, or leave the reduction to the caller. Requantizing at each
+ * hop of a ring would accumulate error. Limit: only direct algorithms compress.
+ *
+ * The caller owns the residual, because the library cannot tell when one is stale. One vector
+ * suffices: a rank encodes each element once, as a contribution or as a result.
+ *
+ * Each block has its own bf16 scale. A scale per vector would need an extra pass, and one
+ * outlier would erase all other values. Gradients often underflow f16. The scale is the largest
+ * magnitude (onebit: the mean), so re-encoding is lossless. A non-finite value turns its block
+ * into NaN, so that training scripts notice. */
 #ifndef HKI_CODEC_H
 #define HKI_CODEC_H
 

@@ -5,7 +5,11 @@
  * The driver is the program's: it is looked up among the loaded libraries, never loaded and never
  * initialized from here. A program may load it at any time. So it is looked for whenever a call
  * brings an address that is not remembered; calls that repeat their addresses do not pay for that.
- * Callers hold the lock that guards their hki_device. */
+ * Callers hold the lock that guards their hki_device.
+ *
+ * Only addresses in the heap are cached. Pinned memory cannot be registered: the GPU would keep
+ * the old pages. Limits: other addresses cost a query per call, and one cached before the driver
+ * loaded crashes if a GPU reuses it. */
 #ifndef HKI_DEVICE_H
 #define HKI_DEVICE_H
 

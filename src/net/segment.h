@@ -12,7 +12,15 @@
  * rank is checked here.
  *
  * The engine's lock guards the owner's side. It is held in all calls, except while nobody else
- * knows the segment. */
+ * knows the segment.
+ *
+ * A segment is a sealed memfd. Its owner holds an fcntl write lock on byte 0 while it lives. A
+ * header that has moved to the file of `hocket run` leaves magic 0 behind, and peers find it by
+ * its token. It moves only if all local ranks have the same file at their first bootstrap.
+ *
+ * The directory starts on the second page, and has entries {key, offset}. A key is a hash of uid
+ * and rank. Linear probing starts at key mod 4096, and stops at a zero key after 64 probes.
+ * Offset 2^64 - 1 is a tombstone. */
 #ifndef HKI_SEGMENT_H
 #define HKI_SEGMENT_H
 

@@ -14,7 +14,14 @@
  * is as fast as the slower one of two ranks says.
  *
  * Results do not depend on it, and ranks that choose differently understand each other: a choice
- * may come late. The engine's lock is held. */
+ * may come late. The engine's lock is held.
+ *
+ * The copy protocol is chosen by periodic timing. Topology or a startup probe cannot decide:
+ * ranks migrate, and the application determines what is cached.
+ *
+ * A receiver can always decline CMA, so ranks need no agreement and every error has the same
+ * fallback. Reductions use the ring, because CMA would need a scratch copy. hocket avoids
+ * `PR_SET_PTRACER`, whose only usable setting would admit any debugger. */
 #ifndef HKI_WAYS_H
 #define HKI_WAYS_H
 

@@ -1,7 +1,21 @@
 /* SPDX-License-Identifier: Apache-2.0
+ *
  * A large step that is RATIO times as long as every other recent step counts as a replacement of
  * the weights. python/hocket/_replacement.py has the same rule. Lengths are kept squared here,
- * which avoids libm. */
+ * which avoids libm.
+ *
+ * After a replacement, the next synchronization warns. Training then restarts from the
+ * uncompressed average, without outer momentum. The rule has these limits:
+ *
+ * - It misses a jump that is small, recurs, or has no other step to compare with.
+ * - It forgets a jump if you resume from a state saved before the next synchronization.
+ * - It can mistake Lookahead or drastic clipping for loaded weights.
+ * - If only some ranks load weights, old and new ones are averaged, with a warning.
+ *
+ * PyTorch's LocalSGD also samples the weights during backward, to tell outside changes from the
+ * optimizer's. A large change on only some ranks then raises `Invalid`: call `reset()` to
+ * continue. This check is not triggered by clipping, or by weights that you swap back before the
+ * next step. */
 #include "train/replacement.h"
 
 #include <math.h>

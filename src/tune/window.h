@@ -2,7 +2,8 @@
  *
  * The send window of a plan. A reduction over n local ranks reads n - 1 messages at once, so all
  * ranks can reduce at the same time only if each has n slots. Shared memory limits the bytes in
- * flight, so a plan can trade message size for slots. */
+ * flight, so a plan can trade message size for slots. A larger ring would not fit the cache, and
+ * scratch space would cost a copy. */
 #ifndef HKI_WINDOW_H
 #define HKI_WINDOW_H
 

@@ -4,7 +4,19 @@
  * accept any bytes in a message. tests/models/recovery.pml models the rules.
  *
  * A rank keeps its *id* through hk_comm_shrink and hk_comm_grow. Ids do not follow rank order,
- * because a rank that joins reuses a free one. */
+ * because a rank that joins reuses a free one.
+ *
+ * A round of hk_comm_shrink is four point-to-point messages between each rank and the
+ * coordinator, on a new communicator of the two: hki_member_report, hki_proposal, an empty one
+ * for ready, and the commit. That is the new uid, or 0 to begin another round. A rank keeps its
+ * id through shrinks and grows.
+ *
+ * `hk_comm_grow` uses only bootstrap and collectives. A rank excludes a peer whose proposal
+ * contradicts its own report.
+ *
+ * A rank excludes a peer by failing their next communicator. The report is `HK_TIMEOUT` with the
+ * peer as failed rank if that was stopped or late, or is outside an accepted proposal; otherwise
+ * `HK_ABORTED`. The former makes a coordinator resign. */
 #ifndef HKI_MEMBERS_H
 #define HKI_MEMBERS_H
 

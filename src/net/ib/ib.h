@@ -5,7 +5,20 @@
  * A process uses one port of one device. A communicator connects one reliable queue pair for each
  * peer and channel when either side first sends; the control plane carries the addresses. It also
  * decides whether a peer lives, because writes to a stopped process succeed, and so do those to a
- * dead one whose forked child keeps the device open. */
+ * dead one whose forked child keeps the device open.
+ *
+ * hocket uses libibverbs directly. A reliable queue pair with a ring is already the ordered,
+ * bounded FIFO that plans need. libfabric's and UCX's matching is not needed, and their default
+ * buffers exceed a common `ulimit -l`.
+ *
+ * A failed write waits 1 s for TCP to name a cause.
+ *
+ * A zero-copy sender waits for the destination only if the receiver stores the message. Limit:
+ * each transfer, and each message in a ring all_reduce's second half, waits a round trip for its
+ * grant. A higher `HOCKET_SLOT_BYTES` amortizes that.
+ *
+ * Each connection has its own completion queue. Its size is then fixed, and teardown leaves no
+ * stale entries. Limit: a progress pass polls every connection. */
 #ifndef HKI_IB_H
 #define HKI_IB_H
 

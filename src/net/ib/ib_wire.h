@@ -1,5 +1,53 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Packs and parses what the RDMA transport exchanges. docs/internals/protocol.md has the bytes. */
+ *
+ * Packs and parses what the RDMA transport exchanges. Integers are little-endian. Layouts give
+ * the offset, the size of each field on that line, and the fields.
+ *
+ * An offer lists up to 32 networks, best first, from which each rank selects one. A process that
+ * has selected before offers only that one.
+ *
+ * An entry has 24 bytes:
+ *
+ *   0   16  RoCE: the GID. InfiniBand: subnet prefix (8), subnet manager's LID (2)
+ *  16    1  Prefix length in bits; outside 1 to 128, it ends the list
+ *  17    1  Flags: 1 InfiniBand, 2 RoCE v2, 4 IPv4, 8 link-local
+ *  18    2  Partition key; 0 on RoCE
+ *  20    4  Rate in MB/s
+ *
+ * Two ranks have one RC queue pair per channel. Either may begin. Each sends its address,
+ * connects to the other's, and sends ready; it writes once it has the other's ready or first
+ * write.
+ *
+ * A setup message has 64 bytes:
+ *
+ *   0    1  Flags (1 address, 2 ready, 4 final), channel, MTU (ibv_mtu), 1 if RoCE
+ *   4    2  LID
+ *   8   16  GID
+ *  24    8  Address of the receive ring
+ *  32    4  Its rkey, queue pair number, first PSN, checksum seed
+ *  48    8  Messages received. With final, sent at teardown and exit, they count as acknowledged
+ *
+ * With s slots, a sender has c = max(s, 32) credits. A receive ring holds c + 1 grant entries of
+ * 64 bytes, then s slots that each follow 64 spare bytes. Everything is an RDMA write with
+ * immediate data, which is big-endian and holds kind (2 bits), returned credits (7) and a value
+ * (23). Messages are numbered from 0. A completion's length must match its kind and value.
+ *
+ * - 0 control writes nothing. Value 1 requests a grant for the next message.
+ * - 1 copied (EAGER) writes fingerprint (8) and checksum (8), then the message, at the start of
+ *   the next slot. The value is its length.
+ * - 2 direct writes the message at the start of what is left of the granted region. The value is
+ *   its length.
+ * - 3 grant writes first message n, fingerprint, address, length (8 each), rkey and checksum (4
+ *   each). The value is its entry, n mod (c + 1).
+ *
+ * Each message takes a credit, and a copied one also a slot. Credits return in order and free
+ * their slots: with any write, or in a control write once half the slots or a quarter of the
+ * credits are due. Checksums use the sender's seed; a copied one also covers number and length.
+ *
+ * A grant opens a granted region for the consecutive nonempty messages from n on that have its
+ * fingerprint and fit. A copied message ends the region, and so does a request that has not
+ * crossed its grant. An empty grant declines: the sender asks no more for the fingerprint of
+ * message n. */
 #ifndef HKI_IB_WIRE_H
 #define HKI_IB_WIRE_H
 

@@ -45,7 +45,29 @@
  * tests/models has these protocols for CPUs that reorder loads and stores: `make model`.
  *
  * The engine's lock guards an area and its ports on this side, and is held in all calls. There is
- * no lock between processes: data from another rank may be in the middle of a change, or wrong. */
+ * no lock between processes: data from another rank may be in the middle of a change, or wrong.
+ *
+ * The rings of channels 0 and 1 are page-aligned. Each has (slots + 1) * slot bytes, rounded up
+ * to a power of two. A ring of the last channel has 2 MiB / local ranks, rounded down to a power
+ * of two, or the minimum for a single local rank. A message there has at most 64 KiB and one
+ * record.
+ *
+ * With CMA, the same process_vm_readv reads the sender's segment token after the payload, to
+ * detect PID reuse. Before a direct write, the sender sets `putting` and checks that the
+ * receiver is live (docs/internals/design.md#zero-copy).
+ *
+ * Writers prefetch payloads only in one-way traffic, because it slows exchanges.
+ *
+ * The CPU's copy profile (kern/copy_profile.c) says how much of a ring is used. The layout is
+ * always the same, so ranks may differ, and eager sends can fill the whole ring. Pages are
+ * mapped in batches to avoid faults in early calls.
+ *
+ * Messages are at most 64 KiB, so data in flight stays in cache. Results that do not fit in the
+ * last-level cache use non-temporal stores, except in place, where the lines were just read.
+ *
+ * Peers map one page of a segment until they need more, because page tables would dominate
+ * startup. Limits: later communicators map whole segments, as do jobs under `ulimit -v`, so that
+ * they fail early. Descriptor exchange and peer tables grow quadratically with the local ranks. */
 #ifndef HKI_SHM_AREA_H
 #define HKI_SHM_AREA_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The point-to-point protocol, private to its files. docs/internals/protocol.md has the bytes.
+ * The point-to-point protocol, private to its files. p2p_record.h has the bytes.
  *
  * The sender announces each send, in the order of the calls. The receiver matches announcements by
  * source and tag, and grants them. Payload follows its announcement at once (eager) or after the

@@ -1,5 +1,37 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The records and credits of point-to-point messages, as docs/internals/protocol.md specifies. */
+ *
+ * The records and credits of point-to-point messages. Sizes are in bytes.
+ *
+ * Channel 2 is the same on all transports. Let F be a hash of the `uid`. A message with
+ * fingerprint F holds records of 16 bytes: kind (1), type (1), length (6), number (4) and tag
+ * (4).
+ *
+ * Both ranks count a sender's announcements from 1, modulo 2^31; that count is the ordinal. An
+ * announcement's number is the send's id, for reports. It is the last record of its message,
+ * which may end with the whole payload.
+ *
+ * - 1 announce (sender): a send whose payload follows the grant.
+ * - 2 grant (receiver): a receive matched the announcement with this ordinal.
+ * - 3 immediate (sender): a send whose payload follows at once, before the next announcement.
+ * - 4 buffered (sender): the same, within the eager limit. It gets no grant.
+ * - 5 advance (receiver): grants the announcement with this ordinal, the next to arrive, if it
+ *   has this type (255: any), length and tag. Otherwise it is void.
+ * - 6 credit (receiver): returns length bytes of credit, once 1 MiB is due. With number 1, it
+ *   also says that the receiver has called `hk_comm_closing`.
+ * - 7 resume (sender): the send with this ordinal, announced for lack of credit, is now
+ *   buffered: its payload follows at once. A grant that crosses this record is void.
+ * - 8 posted (receiver): replaces advance on high-latency links. It is paired with the first
+ *   announcement of this tag, from this ordinal on, that has no such record yet. It grants that
+ *   send if type and length agree. At most 256 are unpaired.
+ *
+ * The code calls kind 3 EAGER.
+ *
+ * Other payload is sent in pieces without a header, with fingerprint F xor (2 * ordinal + 1). If
+ * the sender already has the advance grant, the first piece may replace the announcement.
+ *
+ * A sender has 4 MiB of credit per peer. An immediate or buffered message takes 272 bytes plus
+ * its length, rounded up to a power of two and to at least 64. A grant returns that of an
+ * immediate message. Ordinals stay less than 2^30 ahead of an unmatched send. */
 #ifndef HKI_P2P_RECORD_H
 #define HKI_P2P_RECORD_H
 

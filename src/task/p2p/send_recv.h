@@ -1,6 +1,24 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Sends and receives. p2p.h describes the protocol. The engine's lock is held. */
+ * Sends and receives. p2p.h describes the protocol. The engine's lock is held.
+ *
+ * Sends are synchronous by default, so that correctness does not depend on buffer space, and a
+ * mismatch fails both calls. A posted receive sends its grant in advance, off the critical path.
+ * Delaying grants by a timer would stall a sender while its receiver computes.
+ *
+ * Only high-latency links grant several receives in advance. Each grant is a message, and
+ * elsewhere that costs more than the wait that it saves. Limit: a receive from any rank has no
+ * advance grant, and holds back those of its tag.
+ *
+ * Each destination has its own buffers, so an unread message blocks none for another rank. The
+ * eager limit makes every receiver drain its FIFOs, so ranks must agree on it. Limit: from 16
+ * local ranks, each destination of messages above 2 KiB adds 128 KiB of memory.
+ *
+ * A synchronous send is an eager send that waits for its grant. So a short payload leaves with
+ * the announcement in both modes. A long one would delay a later message that is needed first.
+ *
+ * A rank polls only the peers with which it has an unfinished operation. Messages that stay in
+ * the FIFO until their receive is posted need no second copy. */
 #ifndef HKI_SEND_RECV_H
 #define HKI_SEND_RECV_H
 

@@ -8,7 +8,12 @@
  * operations, and every queued copy ends soon. Events are polled, because a host function would
  * never run after a GPU error.
  *
- * The engine's lock is held in all functions. A driver error after the call becomes a fault. */
+ * The engine's lock is held in all functions. A driver error after the call becomes a fault.
+ *
+ * A staged collective is one task that runs an ordinary plan per staging chunk, so algorithms
+ * and transports know nothing of GPUs. The executor's own chunks are too short for efficient
+ * copies. Peers and RDMA read the pool in place. Reductions stay on the CPU: behind a network,
+ * each byte crosses the bus anyway. Limit: the CPU cannot run ahead of an operation's last copy. */
 #ifndef HKI_STAGING_H
 #define HKI_STAGING_H
 
