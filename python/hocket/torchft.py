@@ -53,6 +53,9 @@ class _Transfer(dist.Work):  # type: ignore[misc]
     def get_future(self) -> Any:
         return self._work.get_future()
 
+    def get_future_result(self) -> Any:
+        return self._work.get_future_result()
+
 
 class ProcessGroupHocket(ProcessGroupWrapper):  # type: ignore[misc]
     """Takes the place of torchft.ProcessGroupGloo. Each quorum gets a new communicator.

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Futures and waits of the native backend, with callbacks and several threads."""
 
+import os
 import subprocess
 import sys
 import threading
@@ -68,6 +69,29 @@ def slow_callback(rank, ranks, place, backend):
 @both_backends
 def test_wait_covers_callbacks_that_run_in_another_thread(tmp_path, backend):
     run(2, tmp_path, slow_callback, backend)
+
+
+def future_results(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
+
+    def post():
+        work = dist.all_reduce(torch.ones(1), async_op=True)
+        return work, work.get_future_result()
+
+    work, pending = after_rank_0_has_posted(rank, place, post)
+    assert pending.wait() == work.get_future_result().wait() == 0
+    if rank:
+        wait_until(place + "posted")
+        os._exit(0)
+    work, pending = post()
+    assert not pending.done()
+    say(place + "posted")
+    assert pending.wait() == work.get_future_result().wait() == 2  # COMM_ERROR
+
+
+@both_backends
+def test_the_result_future_says_whether_an_operation_succeeded(tmp_path, backend):
+    run(2, tmp_path, future_results, backend, lost=(1,))
 
 
 def unmatched_receive(rank, ranks, place, how):

@@ -106,7 +106,7 @@ PATCHES = {
         tuple(
             f"{_BINDINGS}:Work.{method}"
             for method in ("is_completed", "is_success", "exception", "result", "synchronize")
-            + ("source_rank", "_source_rank")
+            + ("source_rank", "_source_rank", "get_future_result")
         ),
         "The C++ wrapper around a Python backend's Work forwards only wait and get_future.",
     ),

@@ -141,6 +141,11 @@ class HocketWork(_Base):
             self._future = future
         return future
 
+    def get_future_result(self) -> Future[int]:
+        """Completed with WorkResult.SUCCESS (0), or as in Gloo with COMM_ERROR (2)."""
+        request = self._request
+        return self.get_future().then(lambda _: 0 if request.failure() is None else 2)
+
 
 class _Thread(threading.local):
     unwraps = False

@@ -275,6 +275,16 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
     return future_;
 }
 
+// As in Gloo, a timeout is a COMM_ERROR too.
+c10::intrusive_ptr<c10::ivalue::Future> Work::getFutureResult()
+{
+    const auto result = [](c10::ivalue::Future &ended) {
+        return c10::IValue(static_cast<int64_t>(ended.hasError() ? c10d::WorkResult::COMM_ERROR
+                                                                 : c10d::WorkResult::SUCCESS));
+    };
+    return getFuture()->then(result, c10::IntType::get());
+}
+
 bool Work::sleep_until_complete(uint64_t timeout_us, bool rotates)
 {
     hk_event *event = nullptr;

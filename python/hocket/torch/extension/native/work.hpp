@@ -4,6 +4,7 @@
 
 #include "buffers.hpp"
 #include "communicator.hpp"
+#include "torch_versions.hpp"
 
 #include <torch/csrc/distributed/c10d/Work.hpp>
 
@@ -77,6 +78,11 @@ class Work final : public c10d::Work {
     bool wait(std::chrono::milliseconds timeout) override;
     void synchronize() override { wait(kNoTimeout); }
     c10::intrusive_ptr<c10::ivalue::Future> getFuture() override;
+    c10::intrusive_ptr<c10::ivalue::Future> getFutureResult() override;
+#if HOCKET_HAS_FUTURE_RESULT_QUERY
+    // torch's hooks would ask for the future of each receive, which would start its timeout.
+    bool hasFutureResult() const override { return is_collective(); }
+#endif
     uint64_t getSequencenumber() const override { return sequence_number; }
 
   private:
