@@ -131,6 +131,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_time": (_I, [c_char_p, _P]),
     "hk_tool_setting_choice": (c_char_p, [c_char_p, c_char_p]),
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
+    "hk_tool_available_bytes": (c_uint64, []),
     "hk_tool_routes_read": (None, [_P, _P]),
     "hk_tool_host_of": (c_int, [_P, c_int]),
     "hk_tool_site_of": (ctypes.c_uint32, [_P, c_int, _P]),
@@ -293,7 +294,7 @@ def _load() -> Library:
     except (OSError, AttributeError) as e:
         remedy = (
             "HOCKET_LIBRARY points there"
-            if "HOCKET_LIBRARY" in os.environ
+            if unquote(os.environ.get("HOCKET_LIBRARY", ""))
             else "reinstall hocket, or set HOCKET_LIBRARY"
         )
         raise _errors.SystemFailure(

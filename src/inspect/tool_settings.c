@@ -2,12 +2,14 @@
  * Exports the value parsers and the settings table to tools. */
 #include "codec/codec.h"
 #include "os/env.h"
+#include "os/os.h"
 
 #include <hocket/unstable/settings.h>
 
 HK_API int hk_tool_name_is(const char *text, const char *name) { return hki_name_is(text, name); }
 HK_API int hk_tool_real(const char *text, double *value) { return hki_parse_real(text, value); }
 HK_API int hk_tool_size(const char *text, uint64_t *bytes) { return hki_parse_size(text, bytes); }
+HK_API uint64_t hk_tool_available_bytes(void) { return hki_available_bytes(); }
 
 HK_API int hk_tool_switch(const char *text, int *on)
 {

@@ -35,20 +35,40 @@ static void read_quota(const char *group, bool v2, void *result)
     tightest->cgroup = stat(path, &file) ? 0 : hki_mix(file.st_dev, file.st_ino);
 }
 
-/* Lowers the available bytes to what the limit of one cgroup leaves. */
+/* Returns the number in a cgroup's file memory.NAME, or after `key` in it; else `fallback`. */
+static uint64_t memory_number(const char *group, bool v2, const char *name, const char *key,
+                              uint64_t fallback)
+{
+    char path[PATH_BYTES], line[128];
+    snprintf(path, sizeof path, "/sys/fs/cgroup%s%s/memory.%s", v2 ? "" : "/memory", group, name);
+    FILE *file = fopen(path, "re");
+    if (!file) return fallback;
+    unsigned long long number = fallback;
+    while (fgets(line, sizeof line, file))
+        if (!strncmp(line, key, strlen(key))) sscanf(line + strlen(key), "%19llu", &number);
+    fclose(file);
+    return number;
+}
+
+/* Lowers the available bytes to what the limit of one cgroup leaves. Like MemAvailable, this counts
+ * the page cache as available. */
 static void read_memory(const char *group, bool v2, void *result)
 {
-    static const char *const files[2][2] = {{"limit_in_bytes", "usage_in_bytes"},
-                                            {"max", "current"}};
-    unsigned long long bytes[2];
+    /* Above memory.high, processes are throttled. Version 1 tells the limits of hidden parents. */
+    const uint64_t limit = hki_min(
+        memory_number(group, v2, v2 ? "max" : "limit_in_bytes", "", UINT64_MAX),
+        v2 ? memory_number(group, v2, "high", "", UINT64_MAX)
+           : memory_number(group, v2, "stat", "hierarchical_memory_limit ", UINT64_MAX));
+    if (limit > INT64_MAX / 2) return; /* none */
+    uint64_t used = memory_number(group, v2, v2 ? "current" : "usage_in_bytes", "", 0);
+    static const char *const caches[2][2] = {{"total_inactive_file ", "total_active_file "},
+                                             {"inactive_file ", "active_file "}};
     for (int i = 0; i < 2; i++) {
-        char path[PATH_BYTES];
-        snprintf(path, sizeof path, "/sys/fs/cgroup%s%s/memory.%s", v2 ? "" : "/memory", group,
-                 files[v2][i]);
-        if (hki_file_scan(path, "%19llu", &bytes[i]) != 1) return;
+        const uint64_t cached = memory_number(group, v2, "stat", caches[v2][i], 0);
+        used -= hki_min(used, cached);
     }
     uint64_t *available = result;
-    *available = hki_min(*available, bytes[0] - hki_min(bytes[0], bytes[1]));
+    *available = hki_min(*available, limit - hki_min(limit, used));
 }
 
 /* In a container, the inner folders may not exist. */

@@ -12,7 +12,9 @@
  * MOCK_HOST_CPUS   The process's affinity, such as "0-3,64"; all CPUs by default.
  *                  sched_setaffinity sets this variable, so children inherit it.
  * MOCK_HOST_QUOTA  The content of cpu.max.
- * MOCK_HOST_MEMORY The content of memory.max. 1000 bytes are in use. */
+ * MOCK_HOST_MEMORY The content of memory.max. 1000 bytes are in use.
+ * MOCK_HOST_CGROUP The content of /proc/self/cgroup.
+ * MOCK_HOST_CGROUP_FILES  Further files, as "PATH=CONTENT;PATH=CONTENT". */
 #include <dlfcn.h>
 #include <errno.h>
 #include <glob.h>
@@ -81,13 +83,21 @@ static void cpu_file(char *text, long cpu, const char *name)
 static bool mock_file(const char *path, char *text)
 {
     const char *quota = getenv("MOCK_HOST_QUOTA"), *memory = getenv("MOCK_HOST_MEMORY");
+    const char *cgroup = getenv("MOCK_HOST_CGROUP");
     long k = 0;
     const char *name = after_number(path, SYSTEM "cpu/cpu", &k);
     if (name && k < total(CPUS)) cpu_file(text, k, name);
     name = after_number(path, SYSTEM "node/node", &k);
     if (name && !strcmp(name, "/cpulist")) list_group(text, NODES, k);
     if (!strcmp(path, SYSTEM "cpu/online")) append_range(text, 0, total(CPUS) - 1);
-    if (!strcmp(path, "/proc/self/cgroup")) snprintf(text, TEXT_BYTES, "0::/");
+    if (!strcmp(path, "/proc/self/cgroup"))
+        snprintf(text, TEXT_BYTES, "%s", cgroup ? cgroup : "0::/");
+    const char *files = getenv("MOCK_HOST_CGROUP_FILES");
+    const char *file = files && *path == '/' ? strstr(files, path) : NULL;
+    if (file && file[strlen(path)] == '=') {
+        file += strlen(path) + 1;
+        snprintf(text, TEXT_BYTES, "%.*s", (int)strcspn(file, ";"), file);
+    }
     if (!strcmp(path, "/sys/fs/cgroup/cpu.max"))
         snprintf(text, TEXT_BYTES, "%s", quota ? quota : "max 100000");
     if (!strcmp(path, "/sys/fs/cgroup/memory.max"))

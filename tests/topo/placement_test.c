@@ -146,11 +146,37 @@ static void a_cgroup_limits_the_available_memory(void **state)
     assert_in_range(hki_available_bytes(), total / 1000, total);
 }
 
+#define V1 "/sys/fs/cgroup/memory/mock"
+#define V2 "/sys/fs/cgroup/mock"
+
+static void nested_limits_count_and_the_page_cache_does_not(void **state)
+{
+    static const char *const cases[][2] = {
+        {"0::/mock/a", V2 "/a/memory.max=max;" V2 "/memory.max=900;" V2 "/memory.current=200"},
+        {"0::/mock", V2 "/memory.max=5000;" V2 "/memory.high=900;" V2 "/memory.current=200"},
+        {"0::/mock", V2 "/memory.max=900;" V2 "/memory.current=900;" V2
+                        "/memory.stat=file 800\ninactive_file 400\nactive_file 300\n"},
+        {"4:memory:/mock/a", V1 "/a/memory.limit_in_bytes=800;" V1 "/memory.limit_in_bytes=900;" V1
+                                "/memory.usage_in_bytes=200"},
+        {"4:memory:/mock", V1 "/memory.usage_in_bytes=900;" V1
+                              "/memory.stat=inactive_file 1\nhierarchical_memory_limit 900\n"
+                              "total_inactive_file 400\ntotal_active_file 300\n"},
+    };
+    for (size_t i = 0; i < HKI_COUNT(cases); i++) {
+        setenv("MOCK_HOST_CGROUP", cases[i][0], 1);
+        setenv("MOCK_HOST_CGROUP_FILES", cases[i][1], 1);
+        assert_int_equal(hki_available_bytes(), 700);
+    }
+    unsetenv("MOCK_HOST_CGROUP");
+    unsetenv("MOCK_HOST_CGROUP_FILES");
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(hardware_threads_share_a_core),
         cmocka_unit_test(a_cgroup_limits_the_available_memory),
+        cmocka_unit_test(nested_limits_count_and_the_page_cache_does_not),
         cmocka_unit_test(ranks_get_whole_cores_of_one_group),
         cmocka_unit_test(ranks_stay_on_the_allowed_cpus),
         cmocka_unit_test(any_level_may_be_unknown),

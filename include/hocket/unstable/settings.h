@@ -23,6 +23,8 @@ HK_API int hk_tool_duration(const char *text, double unit_us, double *us);
 HK_API int hk_tool_bandwidth(const char *text, double unit_bytes_per_s, double *bytes_per_s);
 /* Returns "off", "auto" or the name of the wire format that `text` spells; NULL if it is none. */
 HK_API const char *hk_tool_wire_name(const char *text);
+/* Returns the memory that the machine and the limits of this process's cgroups leave. */
+HK_API uint64_t hk_tool_available_bytes(void);
 
 /* Completes entry i of hk_tool_setting_at. Returns 0 after the last one. */
 typedef struct hk_tool_setting_details {
