@@ -220,8 +220,8 @@ static const hki_setting table[] = {
      .help = "Implementation of the PyTorch backend. auto is native if every rank has it or can "
              "compile it, and otherwise python, with a warning."},
     {"HOCKET_TORCH_CACHE", TEXT("a folder"),
-     .help = "Where the native PyTorch backend is cached. Unset: share/hocket/torch in the Python "
-             "environment, hocket/torch in the user's cache, then a folder in TMPDIR."},
+     .help = "Where the native PyTorch backend is cached. Unset: hocket.extension in "
+             "site-packages, hocket/torch in the user's cache, then a folder in TMPDIR."},
     {"HOCKET_LIBRARY", TEXT("a file name"),
      .help = "The library that the Python package loads instead of its own."},
     {"HOCKET_PYTHON", TEXT("a program"),

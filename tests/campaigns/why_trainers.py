@@ -133,7 +133,7 @@ def main() -> int:
     p.add_argument("--only", nargs="+", choices=list(map(str, CASES)), metavar="JOB")
     p.add_argument("--verbose", action="store_true", help="also print right answers")
     args = p.parse_args()
-    os.environ.setdefault("HOCKET_TORCH_CACHE", f"{sysconfig.get_path('data')}/share/hocket/torch")
+    os.environ.setdefault("HOCKET_TORCH_CACHE", f"{sysconfig.get_path('platlib')}/hocket.extension")
     known = clients.find(BUILD)
     cases = [case for case in CASES if not args.only or str(case) in args.only]
     right = innocent = 0

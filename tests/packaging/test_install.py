@@ -37,6 +37,8 @@ def test_pip(clone):
     output([sys.executable, "-m", "venv", ".venv"])
     output([".venv/bin/pip", "install", "-e", "."])
     check_job(clone, "env", f"PATH={clone}/.venv/bin:{os.environ['PATH']}")
+    output([".venv/bin/pip", "uninstall", "--yes", "hocket"])
+    assert not list(clone.glob(".venv/lib/*/site-packages/hocket*"))
 
 
 def test_uv(clone, build):

@@ -79,7 +79,7 @@ def check(build, release, wheel, tests):
     python = install(build, release, wheel)
     backend = "native" if int(release[2:]) >= 9 else "python"
     variables = {"GLOO_SOCKET_IFNAME": "lo", "RES_OPTIONS": "timeout:1 attempts:1"}
-    variables["HOCKET_TORCH_CACHE"] = str(python.parents[1] / "share/hocket/torch")
+    variables["HOCKET_TORCH_CACHE"] = str(python.parents[1] / "extension")
     run_readme(python, backend, variables)
     names = TESTS[backend].split() + ["shrink"] * (int(release[2:]) >= 10)
     names += ["reconfigure"] * (int(release[2:]) >= 14)

@@ -17,6 +17,7 @@ import io
 import multiprocessing
 import os
 import pickle
+import re
 import runpy
 import shlex
 import shutil
@@ -75,7 +76,9 @@ def as_rank(rank, ranks, place, folder, environments, body):
     os.environ.update(environments[rank], RANK_PID=str(os.getpid()))
     os.dup2(os.open(Path(place).with_name("stderr"), os.O_WRONLY | os.O_APPEND), 2)
     # The real Python environment has the extension already.
-    paths = {**sysconfig.get_paths(), "data": os.environ.get("PREFIX", str(folder / "prefix"))}
+    prefix = os.environ.get("PREFIX", str(folder / "prefix"))
+    paths = {**sysconfig.get_paths(), "data": prefix, "platlib": f"{prefix}/site"}
+    _build._available_bytes = lambda: 10**6 * int(os.readlink(folder / "free_mb"))
     sysconfig.get_path = paths.__getitem__
     assert _build._loaded is None
     try:
@@ -91,7 +94,13 @@ class Machine:
         self.server, self.folder, self.cache = server, folder, folder / "cache"
         self.jobs, self.lines = 0, []
         (folder / "runs").touch()
+        self.set_free_mb(4000)
         self.compiler_does("")
+
+    def set_free_mb(self, free_mb):
+        """It is a link, which `ln` and `mv` can replace atomically."""
+        (self.folder / "free_mb").unlink(missing_ok=True)
+        (self.folder / "free_mb").symlink_to(str(free_mb))
 
     def compiler_does(self, commands):
         """``commands`` run before the copy, in the test's folder. The output file is "$2"."""
@@ -298,8 +307,45 @@ def test_a_damaged_extension_is_rebuilt(machine, damage):
         "overwritten": good[:4096] + bytes(len(good) - 8192) + good[-4096:],
     }
     file.write_bytes(damaged[damage])
+    assert machine.run(job, NO_COMPILER) == ["python"]
+    assert f"{file} cannot be used: it is truncated" in machine.lines[0]
     assert machine.run(job, {}, {}) == ["native"] * 2
     assert machine.compiles == 2 and file.read_bytes() == good
+
+
+@pytest.mark.parametrize("option", ["--strip-all", "--strip-unneeded", "--remove-section=.comment"])
+def test_the_digest_survives_strip_but_no_damage(server, tmp_path, option):
+    subprocess.run(["strip", option, "-o", tmp_path / "s", _build.loaded().__file__], check=True)
+    good = (tmp_path / "s").read_bytes()
+    assert _build_worker.is_intact(good)
+    for at in range(0, len(good) * 3 // 4, len(good) // 16):
+        assert not _build_worker.is_intact(good[:at])
+    for at in (0, 18, 39, 4096, len(good) // 4):
+        assert not _build_worker.is_intact(good[:at] + bytes([good[at] ^ 128]) + good[at + 1 :])
+
+
+@pytest.mark.slow(after=2)
+@pytest.mark.parametrize(
+    "folder, old, new, reason",
+    [
+        ("cache", "-glibc2", "-glibc1", None),
+        ("cache", "torch-2", "torch-1", "it is for torch 1."),
+        ("cache", "cpython-3", "cpython-2", "it is for cpython-2"),
+        ("prefix/site/hocket.extension", "", "", f"{CACHE} names another folder"),
+        (
+            "prefix/share/hocket/torch",
+            r"\w+-glibc.*",
+            "0" * 16 + ".so",
+            "it is for another",
+        ),
+    ],
+)
+def test_an_extension_of_another_build_is_used_or_named(machine, folder, old, new, reason):
+    binary = Path(_build.loaded().__file__)
+    (machine.folder / folder).mkdir(parents=True)
+    file = shutil.copy(binary, machine.folder / folder / re.sub(old, new, binary.name))
+    assert machine.run(job, NO_COMPILER) == ["python" if reason else "native"]
+    assert not reason or f"{file} cannot be used: {reason}" in machine.lines[0]
 
 
 @pytest.mark.slow(after=1)
@@ -468,7 +514,7 @@ def job_with_a_straggler(rank, ranks, place):
     "commands, logged",
     [
         ("echo out of memory >&2; exit 1", "out of memory"),
-        ('echo no library > "$2"; exit', "file too short"),
+        ('echo no library > "$2"; exit', "not a complete library"),
         ("exit", "No such file"),
         ("kill -KILL $PPID; exit", "exit code -9"),
     ],
@@ -487,6 +533,32 @@ def test_a_failing_build_is_tried_once_per_job(machine, commands, logged):
 def step_without_a_group(*_):
     multiprocessing.parent_process = lambda: None  # a worker would not build
     _switch._before_step()
+
+
+@pytest.mark.parametrize("body, ranks", [(job, 3), (step_without_a_group, 1)])
+def test_without_free_memory_only_the_command_builds(machine, body, ranks):
+    machine.set_free_mb(1400)
+    optimizes = {"HOCKET_OPTIMIZE": "0" if body is job else "allocator", "HOCKET_QUIET": "1"}
+    machine.run(body, *[optimizes] * ranks)
+    (line,) = machine.lines
+    assert "only 1400 MB" in line and "`python -m hocket.torch build`" in line
+    assert machine.compiles == 0 and not list(machine.cache.iterdir())
+    assert machine.run(command, {})[0][0] == 0
+    assert machine.run(job, {}) == ["native"]
+
+
+def test_builds_end_before_memory_runs_out(machine):
+    """The two ranks have a cache each."""
+    machine.compiler_does("ln -s 100 $$; mv -T $$ free_mb; exec sleep 600")
+    assert machine.run(job, {}, {CACHE: str(machine.folder / "other")}) == ["python"] * 2
+    assert "`python -m hocket.torch build`" in machine.lines[-1]
+    assert not list(machine.folder.glob("*/*.build-*"))
+
+
+def test_the_oom_killer_prefers_the_compiler(machine):
+    machine.compiler_does("cat /proc/self/oom_score_adj > score")
+    machine.run(job, {})
+    assert (machine.folder / "score").read_text() == "1000\n"
 
 
 @pytest.mark.parametrize("body", [job, step_without_a_group])
@@ -592,7 +664,7 @@ def command(rank, ranks, place):
     "environment, cache",
     [
         ({}, "cache"),
-        (DEFAULT_CACHES, "prefix/share/hocket/torch"),
+        (DEFAULT_CACHES, "prefix/site/hocket.extension"),
         ({**DEFAULT_CACHES, "PREFIX": UNWRITABLE}, "home/.cache/hocket/torch"),
     ],
 )
@@ -606,6 +678,16 @@ def test_after_the_build_command_no_compiler_is_needed(machine, environment, cac
     assert machine.run(job, bare, bare) == ["native"] * 2
     machine.assert_printed()
     assert machine.compiles == 1
+
+
+def test_the_build_command_copies_a_first_use_build(machine):
+    machine.run(job, DEFAULT_CACHES)
+    bare = {**DEFAULT_CACHES, **NO_COMPILER}
+    ((_, path),) = machine.run(command, {**bare, "PREFIX": UNWRITABLE})
+    machine.assert_printed(f"hocket: cannot write to {UNWRITABLE}")
+    packaged = machine.folder / "prefix/site/hocket.extension" / Path(path).name
+    assert machine.run(command, bare) == [(0, str(packaged))]
+    assert packaged.read_bytes() == Path(path).read_bytes()
 
 
 def test_the_build_command_fails_without_a_compiler(machine):

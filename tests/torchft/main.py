@@ -29,7 +29,7 @@ def main() -> None:
     client = Client(HERE / "torchft", block[1], Path(sys.argv[1]).resolve())
     client.install()
     variables = {
-        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('data')}/share/hocket/torch",
+        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('platlib')}/hocket.extension",
         **client.environment(),
         "TORCHFT_USE_OTEL": "false",
     }

@@ -49,7 +49,7 @@ def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[
         "HOCKET_REPLACE": "gloo",
         "HOCKET_OPTIMIZE": "allocator",  # saves time, and changes no result
         "HOCKET_GRADIENT_WIRE": wire,
-        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('data')}/share/hocket/torch",
+        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('platlib')}/hocket.extension",
         "GLOO_SOCKET_IFNAME": "eth0",
         "MASTER_ADDR": testbed.address(0),
         "MASTER_PORT": 29500,

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from pathlib import Path
 
 from .._errors import Error
 from .extension import _build
@@ -12,17 +13,18 @@ from .extension import _build
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m hocket.torch")
-    parser.add_subparsers(dest="command", required=True).add_parser(
+    build = parser.add_subparsers(dest="command", required=True).add_parser(
         "build",
         help="compile the native backend, and print its path",
-        description="Compiles the native PyTorch backend into the Python environment if that is "
+        description="Compiles the native PyTorch backend into site-packages if that is "
         f"writable, or else into the user's cache. {_build.CACHE_VARIABLE} overrides both.",
     )
-    parser.parse_args()
+    build.add_argument("--output", type=Path, metavar="FOLDER", help="put a copy there instead")
     try:
-        print(_build.build(for_environment=True).__file__)
+        print(_build.store(parser.parse_args().output))
     except (_build.BuildError, Error) as error:
-        print(f"hocket: the native backend is unavailable: {error}", file=sys.stderr)
+        cause = _build.explain(error) if isinstance(error, _build.BuildError) else error
+        print(f"hocket: the native backend is unavailable: {cause}", file=sys.stderr)
         return 1
     return 0
 

@@ -168,7 +168,7 @@ def run(client: Client, name: str, backend: str, command: str) -> Result:
     shutil.rmtree(trace, ignore_errors=True)
     env = {
         # The extension of our own environment, whose torch the client shares.
-        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('data')}/share/hocket/torch",
+        "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('platlib')}/hocket.extension",
         **client.environment(),
         "HF_HUB_OFFLINE": "1",
         "PYTEST_ADDOPTS": f"--color=no --junitxml={report}",

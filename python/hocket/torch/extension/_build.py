@@ -31,7 +31,7 @@ import torch
 from ..._library import library
 from ..._values import getenv
 from ._build_lock import BuildLock, report
-from ._build_worker import write_log
+from ._build_worker import DIGEST_SOURCE, is_intact, write_log
 
 CACHE_VARIABLE = "HOCKET_TORCH_CACHE"
 OLDEST_TORCH = (2, 9)
@@ -44,7 +44,13 @@ _SHORT_ATEN = (
 _MODULE = "hocket_torch_native"
 _SOURCES = Path(__file__).parent / "native"
 _WORKER = Path(__file__).with_name("_build_worker.py")
+# The hashes of the sources, as a wheel was built with them. Images often delete headers.
+_MANIFEST = Path(__file__).parents[2] / "sources.sha256"
+# In site-packages. No module can have this name, so what an uninstall leaves is not importable.
+_PACKAGED = "hocket.extension"
 _POLL_SECONDS = 0.1
+_BUILD_BYTES = 1_500_000_000
+_RESERVE_BYTES = 150_000_000  # a first-use build ends if less than this is left for the job
 # What g++, clang++ and the linker print under the OOM killer or `ulimit -v`.
 _OUT_OF_MEMORY = (
     r"\bKilled\b|exit code (-9|137)$|out of memory|memory exhausted|Cannot allocate memory"
@@ -53,6 +59,7 @@ _MEMORY_REMEDY = (
     "It needs 1.5 GB: raise the limit, or run `python -m hocket.torch build` where that is free"
 )
 _loaded: ModuleType | None = None
+_rejected: dict[Path, str] = {}  # why files or folders could not be used
 BuildResults = dict[Path, int]
 
 
@@ -67,25 +74,34 @@ def _include_folder() -> Path:
     return installed if installed.is_dir() else package.parents[1] / "include"
 
 
-def _sources_in(folder: Path) -> list[str]:
-    """Avoids pathlib, which would take milliseconds of each start."""
-    names = sorted(os.listdir(folder))
-    return [f"{folder}/{name}" for name in names if name.endswith((".cpp", ".hpp", ".h"))]
+def _sources() -> dict[str, str]:
+    """Returns the paths of those that exist, by name. pathlib would take milliseconds for this."""
+    headers = _include_folder() / "hocket"
+    paths = {"hocket.h": f"{headers}/hocket.h"} if (headers / "hocket.h").exists() else {}
+    for folder in filter(os.path.isdir, (_SOURCES, headers / "unstable")):
+        names = (name for name in os.listdir(folder) if name.endswith((".cpp", ".hpp", ".h")))
+        paths.update((name, f"{folder}/{name}") for name in names)
+    return paths
+
+
+def _manifest() -> dict[str, str]:
+    """Returns the hash of each source by name, or nothing in a source tree."""
+    with contextlib.suppress(OSError):
+        return dict(re.findall(r"^(\S+) (\w+)$", _MANIFEST.read_text("utf-8", "replace"), re.M))
+    return {}
 
 
 @functools.cache
 def _key() -> str:
-    """Names everything that the binary depends on. A compiler need not exist to use it."""
-    headers = _include_folder() / "hocket"
-    files = [*_sources_in(_SOURCES), f"{headers}/hocket.h", *_sources_in(headers / "unstable")]
-    versions = (torch.version.git_version, _flags(), os.confstr("CS_GNU_LIBC_VERSION"))
-    digest = hashlib.sha256(repr(versions).encode())
-    for file in files:
-        with open(file, "rb", buffering=0) as source:
-            digest.update(source.readall())
-    return (
-        f"torch-{torch.__version__}-{sysconfig.get_config_var('SOABI')}-{digest.hexdigest()[:16]}"
-    )
+    """Names everything that the binary depends on. Its use needs no compiler and no sources."""
+    hashes = _manifest()
+    for name, path in _sources().items():
+        with open(path, "rb", buffering=0) as source:
+            hashes[name] = hashlib.sha256(source.readall()).hexdigest()
+    inputs = repr((torch.version.git_version, _flags(), sorted(hashes.items())))
+    digest = hashlib.sha256(inputs.encode()).hexdigest()[:16]
+    glibc = str(os.confstr("CS_GNU_LIBC_VERSION")).replace(" ", "")
+    return f"torch-{torch.__version__}-{sysconfig.get_config_var('SOABI')}-{digest}-{glibc}"
 
 
 def _flags() -> list[str]:
@@ -161,10 +177,16 @@ def check_prerequisites() -> None:
     """Raises BuildError if a build cannot succeed."""
     _compiler()
     _torch_headers()
+    if missing := {"hocket.h", *_manifest()} - set(_sources()):
+        raise BuildError(f"hocket's source file {min(missing)} is missing: reinstall hocket")
 
 
-def _environment_cache() -> Path:
-    return Path(sysconfig.get_path("data"), "share", "hocket", "torch")
+def _environment_caches() -> list[Path]:
+    """Returns the folder beside the installed package, and that of this Python environment."""
+    package = sys.modules["hocket"].__path__  # an editable installation has two folders
+    sites = [Path(folder).parent for folder in package if os.path.isdir(f"{folder}/lib")]
+    sites.append(Path(sysconfig.get_path("platlib")))
+    return [site.absolute() / _PACKAGED for site in dict.fromkeys(sites)]
 
 
 def _temporary_cache() -> Path:
@@ -178,7 +200,7 @@ def _caches(*, with_environment: bool = True) -> list[Path]:
         return [Path(os.path.expanduser(given)).absolute()]
     user = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"))
     return [
-        *([_environment_cache()] if with_environment else []),
+        *(_environment_caches() if with_environment else []),
         *([user / "hocket" / "torch"] if user.is_absolute() else []),
         _temporary_cache(),
     ]
@@ -203,18 +225,63 @@ def _import(path: Path) -> ModuleType:
     return module
 
 
-def _is_intact(path: Path) -> bool:
-    """Checks the digest at the end of a binary. Loading a truncated one would crash."""
-    content = path.read_bytes()
-    return hashlib.sha256(memoryview(content)[:-32]).digest() == content[-32:]
+def _binaries_in(cache: Path) -> list[Path]:
+    try:
+        names = os.listdir(cache) if _is_trusted(cache) else []
+    except OSError as error:
+        if isinstance(error, PermissionError):
+            _rejected[cache] = str(error.strerror)
+        return []
+    return [cache / name for name in sorted(names) if re.fullmatch(r"torch-.*\.so", name)]
+
+
+def _is_current(binary: Path) -> bool:
+    """One that was built with another glibc counts. The dynamic loader checks whether it fits."""
+    return binary.name.startswith(_key().rpartition("-")[0])
 
 
 def _load_from(cache: Path) -> ModuleType | None:
-    path = cache / f"{_key()}.so"
-    with contextlib.suppress(OSError, ImportError):
-        if _is_trusted(cache) and _is_intact(path):
-            return _loaded or _import(path)
+    binaries = filter(_is_current, _binaries_in(cache))
+    for path in sorted(binaries, key=lambda path: path.stem != _key()):
+        try:
+            if is_intact(path.read_bytes()):
+                return _loaded or _import(path)
+            _rejected[path] = "it is truncated, or its code was modified"
+        except (OSError, ImportError) as error:
+            _rejected[path] = getattr(error, "strerror", None) or str(error).replace(
+                f"{path}: ", ""
+            )
     return None
+
+
+def _why_unused(binary: Path) -> str:
+    if _is_current(binary):
+        return f"{CACHE_VARIABLE} names another folder"
+    parts = re.fullmatch(r"torch-(.*?)-(.*)-[0-9a-f]{16}(-glibc.*)?", binary.stem)
+    if parts and parts[1] != str(torch.__version__):
+        return f"it is for torch {parts[1]}, not {torch.__version__}"
+    if parts and parts[2] != (python := sysconfig.get_config_var("SOABI")):
+        return f"it is for {parts[2]}, not {python}"
+    return "it is for another version of hocket, or another build of torch"
+
+
+def _name_unusable() -> str:
+    """Returns a sentence on the extension that came closest to being used, or "" without any."""
+    reasons = dict(_rejected)
+    before_0_9 = Path(sysconfig.get_path("data"), "share", "hocket", "torch")
+    for cache in (*_caches(), *_environment_caches(), before_0_9):
+        for binary in _binaries_in(cache):
+            if cache not in _caches() or not _is_current(binary):  # else it is rejected, or new
+                reasons.setdefault(binary, _why_unused(binary))
+    best = max(reasons, key=_is_current, default=None)
+    return f"{best} cannot be used: {reasons[best]}" if best else ""
+
+
+def explain(error: BuildError) -> str:
+    """Adds to the cause of a failed build why no earlier build could be used."""
+    if why_too_old():
+        return str(error)
+    return f"{error}. {_name_unusable() or f'{_caches()[0]} has no usable extension'}"
 
 
 def loaded() -> ModuleType | None:
@@ -239,12 +306,23 @@ def _writable(caches: list[Path]) -> Path:
     )
 
 
-def _compile(folder: Path, target: Path, log: Path) -> None:
+def _available_bytes() -> int:
+    return int(library().hold.hk_tool_available_bytes())
+
+
+def _check_memory() -> None:
+    if (available := _available_bytes()) < _BUILD_BYTES:
+        raise BuildError(
+            f"only {available // 10**6} MB of memory are free for a build. {_MEMORY_REMEDY}"
+        )
+
+
+def _compile(folder: Path, target: Path, log: Path, in_job: bool) -> None:
     """Waits for a build in a process of its own, which only Ctrl-C ends together with this one."""
     source = folder / "all.cpp"
     # One translation unit, since most of the time goes into torch's headers.
     names = sorted(file.name for file in _SOURCES.glob("*.cpp"))
-    source.write_text("".join(f'#include "{name}"\n' for name in names))
+    source.write_text("".join(f'#include "{name}"\n' for name in names) + DIGEST_SOURCE)
     if torch_version() <= _NEWEST_TESTED_TORCH:
         (folder / "ATen").mkdir()
         includes = "".join(f"#include <ATen/{name}.h>\n" for name in _SHORT_ATEN)
@@ -265,7 +343,12 @@ def _compile(folder: Path, target: Path, log: Path) -> None:
             command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True
         )
         try:
-            worker.wait()
+            while worker.poll() is None:
+                # The job may grow, and ranks with other caches may be compiling too.
+                if in_job and _available_bytes() < _RESERVE_BYTES:
+                    _kill(worker)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    worker.wait(_POLL_SECONDS)
         except KeyboardInterrupt:
             _end(worker, folder)
             raise
@@ -275,10 +358,14 @@ def _compile(folder: Path, target: Path, log: Path) -> None:
             _end(worker, folder)
 
 
-def _end(worker: subprocess.Popen[bytes], folder: Path) -> None:
-    """Kills a build with its compiler, and releases the lock."""
+def _kill(worker: subprocess.Popen[bytes]) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(worker.pid, signal.SIGKILL)
+
+
+def _end(worker: subprocess.Popen[bytes], folder: Path) -> None:
+    """Kills a build with its compiler, and releases the lock."""
+    _kill(worker)
     worker.wait()
     shutil.rmtree(folder, ignore_errors=True)
 
@@ -309,7 +396,7 @@ def _explain_failure(output: str) -> str:
 def _new_result(target: Path, log: Path, earlier: BuildResults) -> ModuleType | None:
     """Returns the extension if a build has ended since ``earlier``. Raises BuildError if badly."""
     new = dict(build_results().items() - earlier.items())
-    if target in new and _is_intact(target):
+    if target in new and is_intact(target.read_bytes()):
         try:
             return _loaded or _import(target)
         except ImportError as error:
@@ -320,7 +407,7 @@ def _new_result(target: Path, log: Path, earlier: BuildResults) -> ModuleType | 
     raise BuildError(f"the build for torch {torch.__version__} failed (see {log}): {cause}")
 
 
-def _build_once(cache: Path, earlier: BuildResults, job: str) -> ModuleType:
+def _build_once(cache: Path, earlier: BuildResults, job: str, in_job: bool) -> ModuleType:
     target, log = cache / f"{_key()}.so", cache / f"{_key()}.log"
     lock = BuildLock(cache, f"{_key()}.build-", job)
     while not (module := _new_result(target, log, earlier)):
@@ -332,8 +419,11 @@ def _build_once(cache: Path, earlier: BuildResults, job: str) -> ModuleType:
             if _new_result(target, log, earlier):  # it appeared just before the lock was taken
                 shutil.rmtree(folder, ignore_errors=True)
             else:
-                report(f"compiling the PyTorch backend into {cache} (once; about a minute)")
-                _compile(folder, target, log)
+                if in_job:  # only now, since waiting for another's build takes no memory
+                    _check_memory()
+                line = f"compiling the PyTorch backend into {cache} (once; about a minute)"
+                report(". ".join(filter(None, (line, _name_unusable()))))
+                _compile(folder, target, log, in_job)
         except (BuildError, OSError, KeyboardInterrupt):  # after any other, the build continues
             shutil.rmtree(folder, ignore_errors=True)
             raise
@@ -341,23 +431,57 @@ def _build_once(cache: Path, earlier: BuildResults, job: str) -> ModuleType:
 
 
 def build(
-    *, for_environment: bool = False, earlier: BuildResults | None = None, job: str = ""
+    *,
+    for_environment: bool = False,
+    in_job: bool = False,
+    earlier: BuildResults | None = None,
+    job: str = "",
 ) -> ModuleType:
     """Builds and loads the extension, unless another process does it first. Raises BuildError.
 
     ``for_environment`` prefers the Python environment's folder, which all of its users share.
+    ``in_job`` gives up rather than take memory that the running job needs.
     ``earlier`` is a result of build_results(). A build that failed since is not repeated.
     ``job`` is the same on all ranks of a job.
     """
     earlier = build_results() if earlier is None else earlier
     caches = _caches(with_environment=for_environment)
-    if for_environment and (module := _load_from(caches[0])):
-        return module
     cache = _writable(caches)
     if module := _load_from(cache):
         return module
     check_prerequisites()
     try:
-        return _build_once(cache, earlier, job or os.urandom(8).hex())
+        return _build_once(cache, earlier, job or os.urandom(8).hex(), in_job)
     except OSError as error:
         raise BuildError(f"{error}: set {CACHE_VARIABLE} to another folder") from error
+
+
+def _copy(binary: Path, folder: Path) -> Path:
+    folder.mkdir(mode=0o755, parents=True, exist_ok=True)
+    draft = folder / f"{os.urandom(8).hex()}.draft"
+    try:
+        shutil.copyfile(binary, draft)
+        draft.chmod(0o755)
+        return draft.replace(folder / binary.name)
+    finally:
+        draft.unlink(missing_ok=True)
+
+
+def store(output: Path | None = None) -> Path:
+    """Puts the extension into ``output``, or else into the first writable cache. Compiles it only
+    if no cache has it. Returns its path. Raises BuildError.
+    """
+    binary = Path(str((load_cached() or build(for_environment=not output)).__file__))
+    if output:
+        try:
+            return _copy(binary, output)
+        except OSError as error:
+            raise BuildError(f"{error}: choose another folder than {output}") from error
+    for cache in _caches():
+        with contextlib.suppress(OSError):
+            if cache != binary.parent:
+                binary = _copy(binary, cache)
+            break
+    if not getenv(CACHE_VARIABLE) and binary.parent not in _environment_caches():
+        report(f"cannot write to {_caches()[0]}, so only this user will find the extension")
+    return binary

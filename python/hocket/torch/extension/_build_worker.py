@@ -10,16 +10,68 @@ script, and imports only the standard library.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import itertools
 import os
 import shlex
 import shutil
+import struct
 import subprocess
 import sys
 from pathlib import Path
 
 HEARTBEAT_SECONDS = 0.25
+_MARKER, _DIGEST_BYTES = b"hocket extension sha256:", 32
+_PT_LOAD, _PT_DYNAMIC = 1, 2
+# Reserves room for the digest among the loaded data, where `strip` leaves it alone.
+DIGEST_SOURCE = (
+    'extern "C" [[gnu::visibility("default")]] const char '
+    f'hocket_digest[{len(_MARKER) + _DIGEST_BYTES}] = "{_MARKER.decode()}";\n'
+)
+
+
+def _digest(content: bytes) -> tuple[slice, bytes]:
+    """Returns where the digest of an ELF64 file belongs, and its value. Raises ValueError.
+
+    It covers what is loaded, apart from itself and the header fields that `strip` rewrites.
+    """
+    start = content.index(_MARKER) + len(_MARKER)
+    place = slice(start, start + _DIGEST_BYTES)
+    blank = memoryview(content[:start] + bytes(_DIGEST_BYTES) + content[place.stop :])
+    digest = hashlib.sha256(blank[:32])
+    try:
+        table, size, count = struct.unpack_from("<32xQ14xHH", content)
+        segments = [struct.unpack_from("<II5Q", content, table + i * size) for i in range(count)]
+    except (struct.error, OverflowError) as error:
+        raise ValueError(error) from None
+    for kind, flags, offset, address, _, file_bytes, memory_bytes in segments:
+        if kind in (_PT_LOAD, _PT_DYNAMIC):
+            if offset + file_bytes > len(content):
+                raise ValueError("a segment is truncated")
+            digest.update(repr((kind, flags, address, memory_bytes)).encode())
+            digest.update(blank[max(offset, table + count * size) : offset + file_bytes])
+    return place, digest.digest()
+
+
+def is_intact(content: bytes) -> bool:
+    """Checks a binary's digest. Loading a truncated one would crash."""
+    try:
+        place, digest = _digest(content)
+    except ValueError:
+        return False
+    return content[place] == digest
+
+
+def add_digest(binary: Path) -> None:
+    """Raises OSError unless the file is a complete extension."""
+    with binary.open("r+b") as file:
+        try:
+            place, digest = _digest(file.read())
+        except ValueError:
+            raise OSError("the compiler's output is not a complete library") from None
+        file.seek(place.start)
+        file.write(digest)
 
 
 def write_log(log: Path, command: list[str], output: str) -> None:
@@ -60,8 +112,7 @@ def main(folder: Path, target: Path, log: Path, command: list[str]) -> None:
     binary = folder / "all.so"
     try:
         compile_with_heartbeat(folder, command)
-        with binary.open("r+b") as file:
-            file.write(hashlib.sha256(file.read()).digest())
+        add_digest(binary)
         binary.chmod(0o755)
         binary.replace(target)
     except OSError as error:
@@ -72,4 +123,6 @@ def main(folder: Path, target: Path, log: Path, command: list[str]) -> None:
 
 
 if __name__ == "__main__":
+    with contextlib.suppress(OSError):  # the OOM killer takes the compiler before any rank
+        Path("/proc/self/oom_score_adj").write_text("1000")
     main(Path(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]), sys.argv[4:])

@@ -51,7 +51,7 @@ def _state(build: Callable[[], object] = lambda: None) -> str:
         _build.check_prerequisites()
         return "unbuilt"
     except _build.BuildError as error:
-        _failure = str(error)
+        _failure = _build.explain(error)
         return "unavailable"
 
 
@@ -65,7 +65,7 @@ def _warn_once(text: str) -> None:
 def build_alone() -> None:
     """Builds the extension for a process without peers, or says why it cannot."""
     if requested() != "python" and not _build.why_too_old():
-        if _state(_build.build) == "unavailable" and not _warned:
+        if _state(lambda: _build.build(in_job=True)) == "unavailable" and not _warned:
             logging.getLogger("hocket").warning("hocket: there is no C++ extension: %s", _failure)
 
 
@@ -114,7 +114,7 @@ def _use_native(
     if "unbuilt" in first and "unavailable" not in first:
         _startup.begin("the first-use build of the PyTorch backend")
         with _startup.ending():
-            state = _state(lambda: _build.build(earlier=earlier, job=job))
+            state = _state(lambda: _build.build(in_job=True, earlier=earlier, job=job))
         first.update(_tree.first_ranks(handle, {"unavailable": state == "unavailable"}, NO_TIMEOUT))
     if "unavailable" not in first:
         return True
