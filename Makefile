@@ -46,7 +46,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	latency-check gradient-wire check-slow firewalls
+	latency-check gradient-wire check-slow firewalls wheel-check
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -258,6 +258,10 @@ python: setup
 wheel:
 	@scripts/setup wheel
 	@scripts/wheel $(BUILD_DIR)
+
+# Builds a wheel with the PyTorch extension, and runs the README's job from it.
+wheel-check: all test-python
+	@tests/run_python.sh $(BUILD_DIR) tests/packaging/test_wheel.py
 
 # make torch-suite [ARGS="--quick"] [ARGS="--backend gloo"]: PyTorch's own tests of
 # torch.distributed (docs/reference/pytorch.md, tests/python/suite).
