@@ -5,17 +5,18 @@ from __future__ import annotations
 
 import importlib
 import importlib.util
-import os
 import sys
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
+from ._values import getenv
+
 
 def initialize() -> None:
     """The entry point in the group jax_plugins."""
     is_distributed = getattr(sys.modules["jax"].distributed, "is_initialized", lambda: False)
-    if os.getenv("HOCKET_JAX") or is_distributed():
+    if getenv("HOCKET_JAX") or is_distributed():
         importlib.import_module("hocket.jax._plugin").initialize()
 
 

@@ -40,7 +40,7 @@ def _report(was_set: bool, pid: int, earlier_children_seconds: float) -> None:
 
 
 def schedule() -> None:
-    atexit.register(_report, bool(os.environ.get(_VARIABLE)), os.getpid(), os.times().children_user)
+    atexit.register(_report, bool(_values.getenv(_VARIABLE)), os.getpid(), os.times().children_user)
 
 
 def cancel() -> None:

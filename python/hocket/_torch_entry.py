@@ -5,8 +5,6 @@ hocket (torch.distributed.backends).
 
 from __future__ import annotations
 
-import os
-
 _VARIABLES = "HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS", "HOCKET_OPTIMIZE", "HOCKET_GRADIENT_WIRE"
 
 
@@ -22,13 +20,13 @@ def autoload() -> None:
     try:
         import torch.distributed as dist
 
-        from . import _optimize_notice
+        from . import _optimize_notice, _values
 
         if not dist.is_available():
             return
         _optimize_notice.schedule()
         finds_us = hasattr(dist.Backend, "_ensure_backend_registered")  # where hocket is named
-        if not finds_us or any(map(os.environ.get, _VARIABLES)):
+        if not finds_us or any(map(_values.getenv, _VARIABLES)):
             register()
     except Exception as e:  # a torch without distributed, or a later one that differs
         import warnings

@@ -34,6 +34,14 @@ const char *hki_trim(const char *text, size_t *len)
     return text + start;
 }
 
+const char *hki_unquote(const char *text, size_t *len)
+{
+    text = hki_trim(text, len);
+    if (*len < 2 || (*text != '"' && *text != '\'') || text[*len - 1] != *text) return text;
+    *len -= 2;
+    return hki_trim(text + 1, len);
+}
+
 char *hki_strip(char *text)
 {
     size_t len = strlen(text);

@@ -14,6 +14,8 @@
 size_t hki_space_length(const char *text, size_t len);
 /* Returns the start of text[0..*len) without surrounding white space, and updates *len. */
 const char *hki_trim(const char *text, size_t *len);
+/* Also removes surrounding quotes, which Docker's --env-file keeps in a variable's value. */
+const char *hki_unquote(const char *text, size_t *len);
 /* Trims a string in place and returns its new start. */
 char *hki_strip(char *text);
 

@@ -12,6 +12,8 @@
 
 #include <string.h>
 #ifdef HOCKET_FAULTS
+#include "base/value.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #endif
@@ -29,6 +31,7 @@ static void plant(hki_run *r, const hki_places *places, size_t bytes)
     unsigned rank, op;
     size_t byte = 0;
     if (!fault) return;
+    fault = hki_unquote(fault, &(size_t){strlen(fault)});
     const bool nan = sscanf(fault, "nan:rank=%u,op=%u", &rank, &op) == 2;
     if (!nan && sscanf(fault, "flip:rank=%u,op=%u,byte=%zu", &rank, &op, &byte) != 3) return;
     if (rank != r->port->rank || !bytes || !places->n) return;

@@ -44,12 +44,7 @@ const char *hki_env(const char *name)
     const char *raw = getenv(name);
     if (!raw) return NULL;
     size_t len = strlen(raw);
-    const char *text = hki_trim(raw, &len);
-    /* Docker's --env-file keeps the quotes that a shell would remove. */
-    if (len >= 2 && (*text == '"' || *text == '\'') && text[len - 1] == *text) {
-        len -= 2;
-        text = hki_trim(text + 1, &len);
-    }
+    const char *text = hki_unquote(raw, &len);
     if (!len) return NULL;
     if (!raw[len] || (path && !access(raw, F_OK))) return raw;
     text = intern(text, len);

@@ -7,8 +7,8 @@
 #include "base/value.h"
 #include "os/settings_table.h"
 
-/* Returns the value without surrounding white space, or NULL if it is unset or blank. A path that
- * exists with such white space keeps it. */
+/* Returns the value without surrounding white space and quotes, or NULL if it is unset or blank. A
+ * path that exists with them keeps them. */
 const char *hki_env(const char *name);
 /* Replaces variables for the calling thread, until it passes NULL. `pairs` has a name and a value
  * for each, then NULL, and is not copied. */

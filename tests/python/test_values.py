@@ -1,9 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """The package accepts the same spellings as the library."""
 
+import os
+import re
+import subprocess
+from pathlib import Path
+
 import pytest
 
 from hocket import _values, bench
+from hocket._library import find
 
 
 def test_bench_sizes():
@@ -26,3 +32,36 @@ def test_replace(monkeypatch, text):
 
     monkeypatch.setenv("HOCKET_REPLACE", text)
     assert _replace._wanted({"cpu": "gloo"}) == (text in ["gloo", "GLOO\r", "1", "True"])
+
+
+def settings(environment):
+    """Returns what `hocket info env` says about the value of each variable."""
+    command = [find().parent / "bin/hocket", "info", "env"]
+    text = subprocess.check_output(command, env=environment, text=True)
+    return dict(re.findall(r"^(HOCKET_\w+)=?(.*)", text, re.M))
+
+
+@pytest.mark.parametrize("form", ['"{}"', "'{}'", ' " {} "\r'])
+@pytest.mark.parametrize("value", ["1", ""])
+def test_quotes_are_ignored_in_every_variable(monkeypatch, form, value):
+    names = settings({})
+    assert {"HOCKET_ADDR", "HOCKET_PORT", "HOCKET_TORCH_CACHE"} < set(names)
+    quoted = dict.fromkeys(names, form.format(value))
+    assert settings(quoted) == settings(dict.fromkeys(names, value))
+    monkeypatch.setattr(os, "environ", quoted)
+    assert {_values.getenv(name) for name in names} == {value}
+
+
+def test_no_code_reads_a_variable_with_its_quotes():
+    """The functions that the test above covers are the only readers."""
+    raw = re.compile(
+        r"""(?<![\w.])(os\.getenv|os\.environ\.get|getenv)\((["']HOCKET_|_?VARIABLE)"""
+    )
+    readers = {
+        file.name
+        for pattern in ("src/**/*.c", "tools/**/*.c", "python/hocket/**/*.py")
+        for file in Path(__file__).parents[2].glob(pattern)
+        for function, _ in raw.findall(file.read_text())
+        if (function == "getenv") == (file.suffix == ".c") and not file.stem.endswith("_test")
+    }
+    assert readers == {"_library.py", "step.c"}  # which remove the quotes themselves

@@ -310,7 +310,7 @@ void doctor_probe(doctor_job *job)
     /* Once the library has threads, setenv may only replace values. Empty ones count as unset. */
     setenv("HOCKET_SOCKET_IFNAME", "", 0);
     setenv("HOCKET_LOSSLESS", "off", 1); /* only full packets show a wrong MTU */
-    const char *user_filter = getenv("HOCKET_SOCKET_IFNAME");
+    const char *user_filter = tool_getenv("HOCKET_SOCKET_IFNAME");
     job->cpu_wait_percent = 99;
     if (!connects(job, CONNECT_US, job->results) || job->nhosts < 2 || job->facts->process.rdma)
         return;

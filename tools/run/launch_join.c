@@ -16,7 +16,7 @@ const char *launch_join_dir_given(void)
 {
     const char *dir = tool_getenv("HOCKET_JOIN_DIR");
     if (!dir || !*dir || tool_is_off(dir)) return NULL;
-    return getenv("HOCKET_LAUNCH") && strstr(dir, PREFIX) ? NULL : dir; /* an outer launcher's */
+    return tool_getenv("HOCKET_LAUNCH") && strstr(dir, PREFIX) ? NULL : dir; /* an outer job's */
 }
 
 bool launch_join_dir_create(launch_job *j)

@@ -53,8 +53,8 @@ static void set_join_variables(const launch_job *j, int i)
 static void set_environment(const launch_job *j, int i)
 {
     /* The user's HOCKET_JOB holds across machines, but not one that an outer launcher generated. */
-    const char *job = getenv("HOCKET_JOB"), *outer = getenv("HOCKET_LAUNCH");
-    if (job && outer && *outer && strstr(job, outer) == job) unsetenv("HOCKET_JOB");
+    const char *job = tool_getenv("HOCKET_JOB"), *outer = tool_getenv("HOCKET_LAUNCH");
+    if (job && outer && strstr(job, outer) == job) unsetenv("HOCKET_JOB");
     set_join_variables(j, i);
     setenv("HOCKET_LAUNCH", j->id, 1);
     const launch_options *o = j->o;

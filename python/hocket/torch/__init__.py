@@ -10,13 +10,13 @@ tensors. docs/guides/pytorch.md says what differs from other backends.
 
 from __future__ import annotations
 
-import os
 from datetime import timedelta
 from typing import Any
 
 import torch.distributed as dist
 
 
+from .. import _values
 from . import _pickle_paths
 from ._compile import leave_alone
 from ._create import create
@@ -87,7 +87,7 @@ leave_alone("hocket")
 _pickle_paths.install()
 _register()
 extend_rendezvous()
-if os.environ.get(VARIABLE):
+if _values.getenv(VARIABLE):
     install()
 apply_variable()
 optimize_by_variable()

@@ -41,6 +41,23 @@ static void jobs_at_one_port_can_wait_for_each_other(void **state)
     assert_memory_not_equal(a.identity, b.identity, sizeof a.identity);
 }
 
+static void quotes_are_ignored(void **state)
+{
+    static const char *const cases[][2] = {
+        {"HOCKET_RANK=1,HOCKET_RANKS=2,HOCKET_ADDR=a,HOCKET_PORT=9,HOCKET_JOB=j",
+         "HOCKET_RANK='1',HOCKET_RANKS='2',HOCKET_ADDR=\"a\",HOCKET_PORT='9',HOCKET_JOB='j'"},
+        {"RANK=1,WORLD_SIZE=2,MASTER_ADDR=a,MASTER_PORT=9",
+         "RANK='1',WORLD_SIZE='2',MASTER_ADDR='a',MASTER_PORT=\"9\",HOCKET_ADDR='',HOCKET_JOB=''"},
+    };
+    for (size_t i = 0; i < HKI_COUNT(cases); i++) {
+        const hki_launch plain = read_launch("", cases[i][0], "");
+        const hki_launch quoted = read_launch("", cases[i][1], "");
+        assert_true(quoted.rank == 1 && quoted.ranks == 2);
+        assert_string_equal(quoted.address.shown, plain.address.shown);
+        assert_memory_equal(quoted.identity, plain.identity, sizeof plain.identity);
+    }
+}
+
 static void the_root_is_on_the_first_node(void **state)
 {
     assert_false(read_launch(STEP, "SLURM_NODEID=1,SLURM_LOCALID=0", "0").root);
@@ -141,6 +158,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(steps_get_different_ports),
         cmocka_unit_test(jobs_at_one_port_can_wait_for_each_other),
+        cmocka_unit_test(quotes_are_ignored),
         cmocka_unit_test(the_root_is_on_the_first_node),
         cmocka_unit_test(mpirun_ignores_the_step_of_its_daemons),
         cmocka_unit_test(mpirun_uses_a_step_that_has_all_ranks),

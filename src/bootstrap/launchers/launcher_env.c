@@ -13,7 +13,7 @@ const char *hki_launcher_env(const char *name, char value[HKI_LAUNCHER_VALUE_BYT
     const char *text = name ? getenv(name) : NULL;
     if (!text) return NULL;
     size_t length = strlen(text);
-    text = hki_trim(text, &length);
+    text = hki_unquote(text, &length);
     if (length < HKI_LAUNCHER_VALUE_BYTES)
         snprintf(value, HKI_LAUNCHER_VALUE_BYTES, "%.*s", (int)length, text);
     else

@@ -7,8 +7,9 @@
 
 #define HKI_LAUNCHER_VALUE_BYTES 256
 
-/* Copies a variable without surrounding white space. A value that does not fit ends in its hash, so
- * different values stay different. Returns `value`, or NULL if `name` is NULL, unset or blank. */
+/* Copies a variable without surrounding white space and quotes. A value that does not fit ends in
+ * its hash, so different values stay different. Returns `value`, or NULL if `name` is NULL, unset
+ * or blank. */
 const char *hki_launcher_env(const char *name, char value[HKI_LAUNCHER_VALUE_BYTES]);
 /* Does the same with a buffer that lives until the end of the enclosing block. */
 #define HKI_LAUNCHER_ENV(name) hki_launcher_env(name, (char[HKI_LAUNCHER_VALUE_BYTES]){0})

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from ... import _threads, _uncaught
+from ... import _threads, _uncaught, _values
 from ..._library import library
 
 _INIT = "init_process_group"
@@ -34,7 +34,7 @@ def begin(stage: str, job: str = "", host: str | None = None, rank: int = 0, siz
     """Starts a stage, unless one is in progress. A thread keeps the record's time current."""
     if _updaters:
         return
-    key = os.fsencode(f"{job} {os.environ.get('HOCKET_JOB')}") if job else None
+    key = os.fsencode(f"{job} {_values.getenv('HOCKET_JOB') or None}") if job else None
     arguments = stage.encode(), key, rank, size, *_local_ranks(host, rank, size)
     announce, ended = library().free.hk_announce_startup, _threads.Event()
 

@@ -269,7 +269,7 @@ def _install() -> None:
 
 def apply_variable() -> None:
     global _checks_all
-    if os.environ.get(VARIABLE) and setting() == "on":
+    if _values.getenv(VARIABLE) and setting() == "on":
         _checks_all = True
         _install()
 

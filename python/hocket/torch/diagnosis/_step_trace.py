@@ -11,7 +11,6 @@ import contextlib
 import functools
 import gc
 import multiprocessing.process
-import os
 import sys
 import threading
 from collections.abc import Callable
@@ -25,7 +24,7 @@ from torch.optim.optimizer import (
     register_optimizer_step_pre_hook,
 )
 
-from ... import _threads
+from ... import _threads, _values
 from ..._library import library
 from ..._weak import WeakTable
 from ..base._behavior import recovery_loops
@@ -227,5 +226,5 @@ def _add_hooks() -> None:
 
 
 def install() -> None:
-    if os.environ.get("HOCKET_TRACE"):
+    if _values.getenv("HOCKET_TRACE"):
         _add_hooks()

@@ -110,13 +110,13 @@ def _parse(text: str, origin: str) -> set[str]:
 
 
 def is_requested() -> bool:
-    text = os.environ.get(VARIABLE)
+    text = _values.getenv(VARIABLE)
     return bool(_requested or (text and _values.switch(text) is not False))
 
 
 def _read_variable(rank: int) -> None:
     _optimize_notice.cancel()
-    if text := os.environ.get(VARIABLE):
+    if text := _values.getenv(VARIABLE):
         _requested.update(_parse(text, f"rank {rank}: {VARIABLE}={text}"))
 
 

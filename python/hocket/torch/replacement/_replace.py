@@ -80,7 +80,7 @@ def _wanted(backends: dict[str, str]) -> bool:
 
     Asked when a group is made, so that a wrong value is an error there and not of ``import torch``.
     """
-    name = os.environ.get(VARIABLE)
+    name = _values.getenv(VARIABLE)
     if _original or not name or backends.get("cpu") != "gloo":
         return False
     if _values.choice(VARIABLE) == "off":

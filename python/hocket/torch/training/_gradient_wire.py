@@ -324,5 +324,5 @@ def _watch_default_group() -> None:
 
 def compress_by_variable() -> None:
     """Launchers and workers import torch too, so nothing else happens before a group exists."""
-    if os.environ.get(VARIABLE) and _values.choice(VARIABLE) != "off":
+    if _values.getenv(VARIABLE) and _values.choice(VARIABLE) != "off":
         _watch_default_group()

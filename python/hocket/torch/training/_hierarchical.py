@@ -13,7 +13,6 @@ neither the CPU nor the stream of the backward pass.
 
 # Without `from __future__ import annotations`: DDP compares the types of a hook with its own.
 
-import os
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -24,6 +23,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from ..._values import getenv
 from .._errors import Invalid, Unsupported
 from ..backend._group import Options, backend_of
 from ._saved_group import resolve_group, save_group
@@ -47,7 +47,7 @@ def hierarchical_groups(
     hosts. ``options``: of hocket's groups between hosts, such as ``Options(wire="int8")``.
     ``timeout``: of both groups.
     """
-    host = os.environ.get("HOCKET_HOST_KEY") or socket.gethostname()
+    host = getenv("HOCKET_HOST_KEY") or socket.gethostname()
     hosts: dict[str, list[int]] = {}
     for rank, name in enumerate(_gather(host, None)):
         hosts.setdefault(name, []).append(rank)
