@@ -417,10 +417,10 @@ class Handle:
             self.lib.hold.hk_comm_abort(self.at)
 
     def pending_calls(self) -> list[_pending.Call]:
-        calls = [] if (backend := self.backend) is None else backend.pending_calls()
+        calls = set() if (backend := self.backend) is None else backend.pending_calls()
         for request in self._pending.copy().values():
-            calls.append((request.sends, request.is_collective, request.issuer, request.waiter))
-        return [_pending.Call(*call) for call in set(calls)]
+            calls.add((request.sends, request.is_collective, request.issuer, request.waiter))
+        return [_pending.Call(*call) for call in calls]
 
     def is_in_flight(self) -> bool:
         """See hk_comm_in_flight."""

@@ -25,8 +25,8 @@ class Call(NamedTuple):
 
 def own(calls: Iterable[Call]) -> list[Call]:
     """The main thread also owns those of threads that have ended, or that run no Python code."""
-    this, running = _threads.get_ident(), sys._current_frames().keys()
-    inherits = _threads.is_main()
+    this, inherits = _threads.get_ident(), _threads.is_main()
+    running = set(sys._current_frames())  # a frame that refers to itself would keep its callers'
     return [
         call
         for call in calls

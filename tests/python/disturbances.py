@@ -30,10 +30,10 @@ def _await_replacement(place):
     """Without it the job might finish before the new process is ready."""
     admit = hocket._recovery.admit
 
-    def insist(handle, max_ranks):
+    def insist(*arguments):
         hocket._recovery.admit = admit
         say(place + ".respawn")
-        while not (grown := admit(handle, max_ranks)):
+        while not (grown := admit(*arguments)):
             pass
         return grown
 

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import socket
 import warnings
 from collections.abc import Iterator, Mapping
@@ -20,7 +19,7 @@ _TLS = "GLOO_DEVICE_TRANSPORT=TCP_TLS"
 
 
 def wants_tls() -> bool:
-    return os.environ.get("GLOO_DEVICE_TRANSPORT") == "TCP_TLS"
+    return _values.getenv("GLOO_DEVICE_TRANSPORT") == "TCP_TLS"
 
 
 def is_private(variables: Mapping[str, str]) -> bool:
@@ -37,7 +36,7 @@ def unencrypted_parent(rank: int) -> Exception:
 
 def connects_lazily() -> bool:
     """Returns whether Gloo would create a group without waiting for its other ranks."""
-    return os.environ.get("TORCH_GLOO_LAZY_INIT", "").lower() in ("1", "y", "yes", "t", "true")
+    return _values.getenv("TORCH_GLOO_LAZY_INIT").lower() in ("1", "y", "yes", "t", "true")
 
 
 @contextlib.contextmanager
@@ -58,7 +57,7 @@ def translated(behavior: Behavior, rank: int) -> Iterator[dict[str, str]]:
 
 
 def _interfaces(rank: int) -> dict[str, str]:
-    names = os.environ.get(_GLOO_IFNAME, "").strip()
+    names = _values.getenv(_GLOO_IFNAME)
     if len(names) < 2 or _values.getenv(_IFNAME):  # Gloo ignores short ones
         return {}
     known = [name for _, name in socket.if_nameindex()]
@@ -71,7 +70,7 @@ def _interfaces(rank: int) -> dict[str, str]:
 
 
 def _encryption(rank: int) -> dict[str, str]:
-    if (name := os.environ.get("GLOO_DEVICE_TRANSPORT") or "TCP") not in ("TCP", "TCP_TLS"):
+    if (name := _values.getenv("GLOO_DEVICE_TRANSPORT") or "TCP") not in ("TCP", "TCP_TLS"):
         text = f"hocket ignores GLOO_DEVICE_TRANSPORT={name}: for encryption, set it to TCP_TLS"
         warnings.warn(text, stacklevel=1)
     if not wants_tls() or is_private({}):
