@@ -151,7 +151,16 @@ def test_a_hang_outlasts_a_signal_handler(ending, handler, action, seconds):
         assert answer["ranks"][1]["line"] == "job.py:8 in <module>"
 
 
-STOPPED = """signal.signal(signal.SIGTERM, lambda *_: os.mkdir("stop"))
+# A handler that returns at once is noticed only if the signal arrives inside the library, and not
+# between two slices of a wait. With this interval, a thread gets the GIL only in the library.
+SENDER = """import os, signal, sys, threading, time
+def send():
+    while not os.access("send", os.F_OK): time.sleep(0.001)
+    signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
+sys.setswitchinterval(1000)
+threading.Thread(target=send, daemon=True).start()
+"""
+STOPPED = """signal.signal(signal.SIGTERM, lambda *_: os.mkdir("stop")); comm.rank or __import__("sender")
 while comm.rank and not os.access("stop", os.F_OK): time.sleep(0.001)
 comm.barrier()
 """
@@ -165,9 +174,10 @@ comm.barrier()
 def test_a_late_rank_that_exits_cleanly_after_a_signal(hosts, end, delay_s):
     """Only the waiter gets the signal, at any phase of its wait and of its monitor thread."""
     with Job() as job:
-        waiter, _ = start(job, STOPPED + end, hosts)
+        (job.folder / "sender.py").write_text(SENDER)
+        start(job, STOPPED + end, hosts)
         await_wait(job, 2 + delay_s)
-        waiter.signal(signal.SIGTERM)
+        (job.folder / "send").touch()
         assert job.wait() == [0, 0]
         answer = ask(job, "why")
         assert re.match(r"Rank 1 .* was late", answer) and "job.py:4 in" in answer, answer
