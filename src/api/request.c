@@ -25,6 +25,7 @@ static void poll_request(hki_engine *e, hk_request *t)
     hki_engine_poll(e, !t->record.awaited_us);
     if (hki_task_over(t)) return;
     const uint64_t now_us = t->record.awaited_us = hki_now_us();
+    hki_task_record_await(t, false);
     if (HKI_UNLIKELY(atomic_load_explicit(&t->tasks->aborted, memory_order_relaxed)))
         hki_comm_check(hki_comm_of_request(t), now_us);
     hki_engine_poll_failures(e, now_us);

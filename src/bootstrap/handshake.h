@@ -66,7 +66,7 @@ typedef struct hki_handshake_hello {
     uint8_t key[32];   /* the job's, from rank 0, which alone also sends a nonce */
     uint16_t can;      /* HKI_CAN_ */
     uint16_t security; /* HOCKET_SECURITY, see hki_security */
-    uint32_t job_rank; /* hki_launcher_rank */
+    uint32_t job_rank; /* hki_launcher_rank, or else as a framework counts */
     uint64_t pids;     /* in which namespace pid is its number; 0: not known */
     uint64_t heads;    /* hki_engine_heads */
 } hki_handshake_hello;

@@ -147,6 +147,8 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
     mine->host_key = hki_host_key();
     mine->machine = hki_machine_key();
     mine->job_rank = hki_launcher_rank();
+    if (mine->job_rank == HK_STATUS_NO_RANK && e->recorder.has_job_rank)
+        mine->job_rank = e->recorder.record->header.rank;
     mine->pids = hki_pid_namespace();
     mine->token = e->segment->token;
     mine->heads = hki_engine_heads(e);

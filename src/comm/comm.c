@@ -226,8 +226,12 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     }
     for (uint32_t r = 0; r < ranks; r++)
         peers[r] = &block->peer[members->list ? members->list[r] : r];
-    for (uint32_t r = 0; r < ranks && !members->list && !block->origin; r++)
-        peers[r]->bootstrap_rank = peers[r]->process = r;
+    const uint32_t job_ranks = e->recorder.has_job_rank ? e->recorder.record->header.ranks : 0;
+    for (uint32_t r = 0; r < ranks && !members->list && !block->origin; r++) {
+        const bool is_in_job = ranks <= job_ranks && peers[r]->job_rank < job_ranks;
+        peers[r]->bootstrap_rank = is_in_job ? peers[r]->job_rank : r;
+        peers[r]->process = r;
+    }
     atomic_fetch_add(&block->users, 1);
     comm->magic = HKI_COMM_MAGIC;
     comm->engine = e;

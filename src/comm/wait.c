@@ -71,8 +71,11 @@ static HKI_INLINED hk_status wait_for(hk_request **request, uint64_t give_up_us,
         hk_request *t = *request;
         const hki_completion completion = {
             &t->sleeper, HKI_YIELD_US + hki_max(t->in_bytes, t->out_bytes) / SLOW_BYTES_PER_US};
+        const bool is_side = hki_task_record_await(t, true);
+        if (HKI_UNLIKELY(is_side)) hki_in_side_wait = true;
         const bool is_over = hki_engine_wait_for(comm->engine, finished, t, give_up_us,
                                                  &completion);
+        if (HKI_UNLIKELY(is_side)) hki_in_side_wait = false;
         comm->tasks.blocked_on = NULL;
         if (!is_over) return HK_WAIT_EXPIRED;
     }

@@ -58,7 +58,7 @@ static void collect(const hki_record_file *file, void *arg)
     if (memcmp(h.magic, HK_FLIGHT_MAGIC, sizeof h.magic) != 0) h = (hk_flight_header){0};
     const uint64_t updated_ns = h.created_unix_ns + (h.now.at_ns - h.created_ns);
     kept_file *kept = &files->at[files->n];
-    *kept = (kept_file){"", file->bytes, h.now.calls ? h.job : 0,
+    *kept = (kept_file){"", file->bytes, h.now.calls && h.job != h.startup_key ? h.job : 0,
                         hki_max(file->modified_unix_ns, updated_ns)};
     if (h.exited == HK_FLIGHT_CLOSED_CLEANLY) kept->job = kept->ended_unix_ns = 0;
     for (kept_file *peer = files->at; kept->job && peer < kept; peer++)

@@ -43,6 +43,7 @@ void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait)
     const uint64_t now_ns = wait->checked_ns, calls = r->header.now.calls;
     const bool holds_up = hki_op_is_collective(wait->call.signature.op) ||
                           (wait->awaited && calls <= wait->calls + HK_FLIGHT_FEW_CALLS);
+    if (wait->side == HK_FLIGHT_LISTENS) return;
     if (!holds_up || now_ns < wait->call.begin_ns + HK_FLIGHT_LONG_WAIT_NS) return;
     hk_flight_comm *entry = r->history.waits;
     bool is_same = false;
@@ -57,18 +58,24 @@ void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait)
     entry->calls = calls;
 }
 
-void hki_history_add_sample(hki_flight_record *r, const hk_flight_sample *sample, bool is_repeated)
+void hki_history_add_sample(hki_flight_record *r, const hk_flight_sample *sample, uint32_t thread,
+                            bool is_repeated)
 {
+    uint32_t *threads = r->context.threads.samples;
     hk_flight_sample *entry = r->history.samples;
     bool is_same = false;
     for (hk_flight_sample *s = entry; !is_same && s < r->history.samples + HK_FLIGHT_SAMPLES; s++) {
-        is_same = s->last_ns && s->calls == sample->calls && strcmp(s->line, sample->line) == 0;
+        /* Other threads may have made calls since this one was last seen there. */
+        is_same = s->last_ns && threads[s - r->history.samples] == thread &&
+                  (s->calls == sample->calls || s->last_ns >= sample->first_ns) &&
+                  strcmp(s->line, sample->line) == 0;
         if (is_same || priority(r, s->first_ns, s->last_ns, sample->last_ns) <
                            priority(r, entry->first_ns, entry->last_ns, sample->last_ns))
             entry = s;
     }
     hk_flight_sample merged = *sample;
-    if (is_same) merged.first_ns = entry->first_ns;
+    merged.first_ns = is_same ? entry->first_ns : sample->last_ns;
+    threads[entry - r->history.samples] = thread;
     if (is_same && !is_repeated) memcpy(merged.activity, entry->activity, sizeof merged.activity);
     *entry = merged;
 }

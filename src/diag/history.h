@@ -9,7 +9,8 @@
 void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *);
 /* Adds a sample, or extends the one with the same line and calls. That one's activity changes only
  * if `is_repeated`: a blocked thread also runs for a moment, as when a signal wakes it. */
-void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *, bool is_repeated);
+void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *, uint32_t thread,
+                            bool is_repeated);
 /* Sets the stack of the site that is about to be added. */
 void hki_history_add_stack(hki_recorder *, const hk_flight_stack *);
 /* Notes that the program has been handling a signal since then. */

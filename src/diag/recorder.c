@@ -170,15 +170,24 @@ void hki_recorder_peer_exit(hki_recorder *r, hk_flight_exit seen)
     r->first_exit_calls = h->now.calls;
 }
 
-/* Takes an unused entry, or else the one that was closed first. */
 hk_flight_comm *hki_recorder_add_comm(hki_recorder *r, uint64_t uid, uint32_t rank, uint32_t ranks)
 {
     hk_flight_header *h = &r->record->header;
-    if (ranks > h->ranks || (ranks == h->ranks && !r->record->comms[0].status.version)) {
+    r->has_job_rank &= ranks <= h->ranks;
+    const bool is_first = r->has_job_rank ? h->job == h->startup_key
+                                          : !r->record->comms[0].status.version;
+    if (ranks > h->ranks || (ranks == h->ranks && is_first)) {
         h->job = uid;
-        h->rank = rank;
+        if (!r->has_job_rank) h->rank = rank;
         h->ranks = ranks;
     }
+    return hki_recorder_add_entry(r, uid, rank, ranks);
+}
+
+/* Takes an unused entry, or else the one that was closed first. */
+hk_flight_comm *hki_recorder_add_entry(hki_recorder *r, uint64_t uid, uint32_t rank, uint32_t ranks)
+{
+    hk_flight_header *h = &r->record->header;
     *h->exception = 0;
     hk_flight_comm *found = NULL;
     for (hk_flight_comm *c = r->record->comms; c < r->record->comms + HK_FLIGHT_COMMS; c++) {
@@ -210,6 +219,7 @@ void hki_recorder_replace_job(hki_recorder *r, const hk_flight_comm *comm)
     h->rank = comm->status.rank;
     h->ranks = comm->status.ranks;
     h->replaced = 1;
+    r->has_job_rank = false;
     for (hk_flight_comm *c = r->record->comms; c < r->record->comms + HK_FLIGHT_COMMS; c++)
         if (c != comm && c->failed) c->status.state = HK_STATUS_IDLE; /* that wait is over */
 }

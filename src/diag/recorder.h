@@ -8,6 +8,7 @@
 #ifndef HKI_RECORDER_H
 #define HKI_RECORDER_H
 
+#include "diag/callers.h"
 #include "diag/flight_files.h"
 
 #include <hocket/unstable/flight_history.h>
@@ -46,8 +47,8 @@ typedef struct hki_recorder {
     uint64_t long_waits_ns;
     clockid_t progress_clock; /* of the progress thread; 0: there is none */
 
-    pthread_t user_thread; /* the last one to make a call from a line of the user */
-    int user_thread_id;
+    hki_callers callers;
+    bool has_job_rank;         /* hk_flight_header.rank is a framework's */
     uint64_t first_exit_calls; /* hk_flight_counters.calls at hk_flight_header.first_exit */
     uint64_t stack_sites[HK_FLIGHT_STACKS]; /* hk_flight_context.nsites after their last use */
 } hki_recorder;
@@ -63,6 +64,8 @@ uint64_t hki_recorder_pid_namespace(void);
 
 /* Returns an entry for a new communicator, or NULL if all are in use. */
 hk_flight_comm *hki_recorder_add_comm(hki_recorder *, uint64_t uid, uint32_t rank, uint32_t ranks);
+/* The same for one that cannot become the job's. */
+hk_flight_comm *hki_recorder_add_entry(hki_recorder *, uint64_t uid, uint32_t rank, uint32_t ranks);
 void hki_recorder_remove_comm(hki_recorder *, hk_flight_comm *);
 /* Makes a communicator the job's, in place of one that was shrunk or grown. */
 void hki_recorder_replace_job(hki_recorder *, const hk_flight_comm *);

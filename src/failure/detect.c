@@ -155,6 +155,18 @@ static void publish_wait(const hk_request *t, uint32_t rank, uint64_t monotonic_
     atomic_store_explicit(&activity->state, HK_STATUS_WAITING, memory_order_relaxed);
 }
 
+/* A listening thread is no link of a wait chain, nor is a receive that was only posted before the
+ * program went on. */
+static bool holds_up_rank(const hk_request *t)
+{
+    if (t->kind != HKI_TASK_RECV) return true;
+    if (t->record.awaited_us || t->event || t->group) return !hki_task_record_is_side(t);
+    const hki_flight_record *record = t->tasks->engine->recorder.record;
+    if (record->context.nsites) return false;
+    const hk_flight_call *last = &record->ring[(record->header.now.calls - 1) % HK_FLIGHT_RING];
+    return last->status != HK_OK && !hki_op_is_collective(last->signature.op);
+}
+
 /* is_first: no earlier task is active, so the others may know what this one waits for. A later one
  * may wait for a rank that has only to finish an earlier one. false: the communicator broke. */
 static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_first,
@@ -166,7 +178,10 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     const hki_routes *routes = tasks->routes;
     const uint32_t rank = hki_failure_waited_for(t), ranks = routes->shape.ranks;
     const uint64_t seq = t->kind == HKI_TASK_COLLECTIVE ? t->seq : tasks->seq;
-    const uint32_t root = rank < ranks ? hki_failure_root_of(tasks, seq, rank, now_us) : rank;
+    const bool is_link = holds_up_rank(t);
+    const uint32_t root = rank < ranks && is_link ? hki_failure_root_of(tasks, seq, rank, now_us)
+                                                  : rank;
+    is_first &= is_link;
     if (is_active(t)) {
         if (is_first) publish_wait(t, rank, now_us + f->clock_offset_us);
         if (is_first && routes->remote && rank < ranks)
@@ -210,7 +225,7 @@ static void check_tasks(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
         if (tasks->unfinished > LONG_QUEUE && *entry == peer && in_time) continue;
         if (!check_task(f, tasks, t, is_first, now_us)) return;
         if (is_active(t) && !hki_p2p_has_buffered(t)) *entry = peer;
-        is_first &= !is_active(t);
+        is_first &= !is_active(t) || !holds_up_rank(t);
     }
 }
 

@@ -10,7 +10,8 @@ void hki_append_group(const hki_routes *routes, char text[HKI_TEXT])
 {
     if (routes->job_ranks)
         hki_append(&(hki_writer){text, HKI_TEXT, strlen(text)},
-                   " (in group %s, where this process is rank %u)", routes->group_name,
+                   " (in %s%s, where this process is rank %u)",
+                   *routes->group_name ? "group " : "a subgroup", routes->group_name,
                    routes->shape.rank);
 }
 

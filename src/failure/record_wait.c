@@ -30,14 +30,20 @@ static hk_request *oldest_collective(const hki_tasks *tasks)
 }
 
 /* Returns the task that holds up the program. A receive that was posted early must not hide it, so
- * collectives come first, and then what was waited for last. */
+ * collectives come first, and then what was waited for last. Other threads come after the worker.
+ */
 static const hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us, bool *awaited)
 {
-    hk_request *collective = oldest_collective(tasks), *latest = NULL, *t = tasks->last;
+    hk_request *collective = oldest_collective(tasks), *latest = NULL, *side = NULL;
+    hk_request *t = tasks->last;
     uint64_t latest_us = 0;
     *awaited = true;
     for (uint32_t n = 0; t && n < SCANNED_TASKS; n++) {
-        const uint64_t us = t->kind == HKI_TASK_GROUP ? 0 : awaited_us(t, now_us);
+        uint64_t us = t->kind == HKI_TASK_GROUP ? 0 : awaited_us(t, now_us);
+        if (us && hki_task_record_is_side(t)) {
+            if (!side || side->kind != HKI_TASK_COLLECTIVE) side = t;
+            us = 0;
+        }
         if (us && t->kind == HKI_TASK_COLLECTIVE) return collective;
         if (us > latest_us) {
             latest = t;
@@ -45,10 +51,13 @@ static const hk_request *blocking_task(const hki_tasks *tasks, uint64_t now_us, 
         }
         t = n < SCANNED_TASKS / 2 ? t->prev : n == SCANNED_TASKS / 2 ? tasks->first : t->next;
     }
+    if (side && !latest) return side;
     *awaited = latest != NULL;
     /* Polling several requests in turn is one wait. */
     const hk_request *shown = tasks->record.waiter;
-    if (shown && latest_us != HKI_AWAITED_NOW && awaited_us(shown, now_us) > 1) return shown;
+    if (shown && latest_us != HKI_AWAITED_NOW && awaited_us(shown, now_us) > 1 &&
+        !hki_task_record_is_side(shown))
+        return shown;
     return latest ? latest : collective ? collective : tasks->first;
 }
 
@@ -119,6 +128,7 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
                                      hki_flight_state_of((hki_presence)detail.late.presence));
     entry->peer_entered = detail.late.entered;
     entry->awaited = awaited;
+    hki_callers_describe(&tasks->engine->recorder, entry, t->record.waiter, t->record.number);
     entry->waits_for_gpu = hki_payload_wait_reason(t) != HKI_NO_LOCAL_WAIT;
     entry->checked_ns = now_ns;
     describe_wait(&entry->status, t, rank, f->clock_offset_us);

@@ -85,6 +85,7 @@ static void read_calls(hk_flight *f, const uint8_t *ring, size_t n, const uint8_
 static void read_context(hk_flight_context *c, const uint8_t *bytes)
 {
     memcpy(c, bytes, sizeof *c);
+    if (*c->stack) c->threads = (hk_flight_threads){0};
     for (hk_flight_site *site = c->sites; site < c->sites + HK_FLIGHT_SITES; site++) {
         SANITIZE(site->function);
         SANITIZE(site->data);
@@ -101,13 +102,17 @@ static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const u
     s->calls = f->context.stack_calls;
     memcpy(s->activity, f->context.activity, sizeof s->activity);
     memcpy(s->line, f->context.line, sizeof s->line);
-    memcpy(s->stack.frames, f->context.stack, sizeof s->stack.frames);
+    memcpy(s->stack.frames, f->context.stack, sizeof f->context.stack);
     memcpy(h, bytes, hki_min(len, sizeof *h));
+    uint64_t last_ns = 0;
     for (; s < h->samples + HK_FLIGHT_SAMPLES; s++) {
         SANITIZE(s->activity);
         SANITIZE(s->line);
         s->stack.frames[sizeof s->stack.frames - 1] = 0;
-        if (s->last_ns > h->samples[f->sample].last_ns) f->sample = (uint32_t)(s - h->samples);
+        const uint32_t thread = f->context.threads.samples[s - h->samples];
+        if (s->last_ns <= last_ns || (thread && thread != f->context.threads.worker)) continue;
+        last_ns = s->last_ns;
+        f->sample = (uint32_t)(s - h->samples);
     }
     for (hk_flight_stack *stack = h->stacks; stack < h->stacks + HK_FLIGHT_STACKS; stack++)
         stack->frames[sizeof stack->frames - 1] = 0;

@@ -10,9 +10,6 @@
 
 #include <hocket/unstable/call_site.h>
 
-#include <sys/syscall.h>
-#include <unistd.h>
-
 #define COPY_TEXT(field, text) strncpy(field, text, sizeof(field) - 1)
 #define HAS_TEXT(field, text) (strncmp(field, text, sizeof(field) - 1) == 0)
 
@@ -41,11 +38,13 @@ static void add_site(hk_comm *comm, const char *function, const char *data, cons
         hki_history_add_stack(r, stack);
         c->nsites++;
     }
-    if (*line && !pthread_equal(r->user_thread, pthread_self())) {
-        r->user_thread = pthread_self();
-        r->user_thread_id = (int)syscall(SYS_gettid);
-        hki_python_note_caller();
-    }
+    if (!*line && !*function)
+        hki_callers_add_helper();
+    else if (c->threads.worker && strstr(function, "_group")) /* any thread may create one */
+        hki_callers_enter(r);
+    else if (hki_callers_enter(r))
+        hki_callers_add_call(r, comm->tasks.record.entry,
+                             c->threads.worker ? hki_python_thread_id() : 0);
     hki_lock_give(&comm->engine->lock);
 }
 

@@ -27,6 +27,11 @@ static _Thread_local wait_chain saved;
 static _Atomic uint64_t saved_tokens[MAX_CHAIN]; /* the same, for the thread that exits */
 static _Thread_local char *own_path;
 static _Thread_local uint64_t own_token, last_calls, last_wait_ns;
+/* Of the worker and the other thread. The time is 0 while only one makes calls. */
+static _Thread_local struct {
+    uint32_t id;
+    uint64_t idle_since_ns;
+} sampled[2];
 
 hki_engine *hki_monitor_lock(void)
 {
@@ -52,7 +57,7 @@ static void add_waits(wait_chain *chain, const hk_flight_comm *comms, uint32_t n
 {
     for (const hk_flight_comm *c = comms; c < comms + n && c->status.version; c++) {
         if (c->status.state != HK_STATUS_WAITING || c->failed || !c->peer.token ||
-            c->checked_ns < c->call.begin_ns + LONG_WAIT_NS ||
+            c->side == HK_FLIGHT_LISTENS || c->checked_ns < c->call.begin_ns + LONG_WAIT_NS ||
             !(c->awaited || hki_op_is_collective(c->call.signature.op)))
             continue;
         chain->longest_ns = hki_max(chain->longest_ns, c->checked_ns - c->call.begin_ns);
@@ -155,45 +160,72 @@ HK_API void hk_tool_monitor_stop(void)
     own_path = NULL;
 }
 
-HK_API int hk_tool_monitor(void)
+/* Finds the threads that have made no call since the last turn. */
+static void find_idle(hki_recorder *r, bool is_rank_idle, uint64_t now_ns, hki_caller idle[2])
 {
+    if (!r->record->context.threads.worker) {
+        memset(sampled, 0, sizeof sampled);
+        if (is_rank_idle) idle->id = (uint32_t)r->record->header.pid;
+        return;
+    }
+    hki_callers_prune(r);
+    for (int i = 0; i < 2; i++) {
+        hki_caller *caller = i ? &r->callers.other : &r->callers.worker;
+        if (caller->has_called || sampled[i].id != caller->id) sampled[i].idle_since_ns = now_ns;
+        sampled[i].id = caller->id;
+        if (is_rank_idle || !caller->has_called) idle[i] = *caller;
+        caller->has_called = false;
+    }
+}
+
+void hki_monitor_turn(hki_caller idle[2])
+{
+    idle[0] = idle[1] = (hki_caller){0};
     hki_engine *e = hki_monitor_lock();
-    if (!e) return 0;
-    const hki_recorder *r = &e->recorder;
+    if (!e) return;
+    hki_recorder *r = &e->recorder;
     const hk_flight_header *h = &r->record->header;
     const uint64_t now_ns = hki_now_ns();
     r->record->context.monitored_ns = now_ns;
     if (!own_path) own_path = hki_alloc(PATH_MAX);
     const bool is_active = own_path && r->file && !is_ending(h);
     const bool is_interrupted = hki_history_is_interrupted(r->record);
-    const int thread = r->user_thread_id ? r->user_thread_id : h->pid;
     const bool is_idle = h->now.calls == last_calls;
     last_calls = h->now.calls;
     own_token = h->token;
     wait_chain chain = {0};
     add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
     add_waiter(&chain, e, is_idle && !chain.n, now_ns);
+    if (is_active) find_idle(r, is_idle, now_ns, idle);
     if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
     hki_monitor_unlock(e);
     if (chain.n) last_wait_ns = now_ns;
     if (is_active && !is_interrupted && (chain.n || now_ns > last_wait_ns + SIGNAL_DELAY_NS))
         save_copies(chain);
-    return is_active && is_idle ? thread : 0;
 }
 
-void hki_monitor_sample(int thread, const char *activity, const char *line,
+HK_API int hk_tool_monitor(void)
+{
+    hki_caller idle[2];
+    hki_monitor_turn(idle);
+    return (int)idle->id;
+}
+
+void hki_monitor_sample(int thread, bool is_worker, const char *activity, const char *line,
                         const hk_flight_stack *stack)
 {
     const uint64_t now_ns = hki_now_ns();
-    hk_flight_sample sample = {now_ns, now_ns, last_calls, .stack = *stack};
+    const uint64_t since_ns = sampled[!is_worker].idle_since_ns;
+    hk_flight_sample sample = {since_ns ? since_ns : now_ns, now_ns, last_calls, .stack = *stack};
     PUT_TEXT(sample.activity, *activity ? activity : hki_thread_activity(thread));
     PUT_TEXT(sample.line, line);
-    static _Thread_local char last_activity[sizeof sample.activity];
+    static _Thread_local char last_activities[2][sizeof sample.activity];
+    char *last_activity = last_activities[is_worker];
     const bool is_repeated = strcmp(last_activity, sample.activity) == 0;
-    memcpy(last_activity, sample.activity, sizeof last_activity);
+    memcpy(last_activity, sample.activity, sizeof sample.activity);
     hki_engine *e = hki_monitor_lock();
     if (!e) return;
-    hki_history_add_sample(e->recorder.record, &sample, is_repeated);
+    hki_history_add_sample(e->recorder.record, &sample, sampled[!is_worker].id, is_repeated);
     hki_monitor_unlock(e);
 }
 
@@ -202,5 +234,5 @@ HK_API void hk_tool_monitor_stack(int thread, const char *activity, const char *
 {
     hk_flight_stack frames = {0};
     PUT_TEXT(frames.frames, stack);
-    hki_monitor_sample(thread, activity, line, &frames);
+    hki_monitor_sample(thread, true, activity, line, &frames);
 }

@@ -40,8 +40,8 @@ typedef struct hki_link_facts {
 typedef struct hki_peer {
     char host[64];
     int32_t pid;
-    uint32_t job_rank;       /* its hki_launcher_rank */
-    uint32_t bootstrap_rank; /* in the communicator from which the others derive */
+    uint32_t job_rank;       /* its hki_launcher_rank, or else as a framework counts */
+    uint32_t bootstrap_rank; /* as its flight record counts */
     uint32_t process;        /* its rank at the bootstrap, which a shrink does not change */
     uint64_t host_key,
         token;        /* token: names the process's segment, proves that it is the one meant */

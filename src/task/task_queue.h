@@ -18,7 +18,7 @@ static HKI_INLINED hk_request *hki_task_reuse(hki_tasks *tasks, hki_task_kind ki
         memset((uint8_t *)t + at, 0, hki_min(HKI_LINE, cleared - at));
     t->tasks = tasks;
     t->kind = (uint8_t)kind;
-    t->record.awaited_us = t->record.weight = 0;
+    t->record.awaited_us = t->record.waiter = t->record.weight = 0;
     return t;
 }
 

@@ -93,6 +93,22 @@ void hki_task_record_unblock(hki_tasks *tasks, hki_op_record *op)
     if (op->weight && op->blocks) count_blocked(&tasks->engine->recorder, op, hki_now_ns());
 }
 
+bool hki_task_record_is_side(const hk_request *t)
+{
+    return hki_callers_is_side(&t->tasks->engine->recorder, t->record.waiter, t->record.number);
+}
+
+bool hki_task_record_await(hk_request *t, bool blocks)
+{
+    const uint32_t thread = hki_callers_await(&t->tasks->engine->recorder,
+                                              blocks && t->kind == HKI_TASK_RECV);
+    if (!thread || t->kind == HKI_TASK_GROUP) return false;
+    t->record.waiter = thread;
+    if (!hki_task_record_is_side(t)) return false;
+    t->record.blocks = false;
+    return true;
+}
+
 void hki_task_record_future(hk_request *t)
 {
     hki_op_record *op = &t->record;

@@ -18,6 +18,7 @@ typedef struct hki_op_record {
     hk_flight_call *call;
     uint64_t number;     /* of the call in the record, from 1 */
     uint64_t awaited_us; /* when the program last waited for it or tested it; 0: never */
+    uint32_t waiter;     /* the program's thread that did so; 0: not known */
     uint32_t weight;     /* 0: it is not timed, and the fields below are unset */
     bool blocks;         /* the issuing thread has been blocked in it since `blocked_ns` */
     bool has_future;     /* a thread may be waiting for its event */
@@ -52,6 +53,11 @@ void hki_task_record_end_timed(struct hki_tasks *, hki_op_record *, size_t bytes
 /* Notes that the calling thread blocks until a timed operation ends. */
 void hki_task_record_block(hki_recorder *, hki_op_record *, uint64_t now_ns);
 
+/* Notes that the calling thread waits for a task, or tests it. Returns whether the rank's worker
+ * is free meanwhile. */
+bool hki_task_record_await(struct hk_request *, bool blocks);
+/* Returns that for the thread that last did so. */
+bool hki_task_record_is_side(const struct hk_request *);
 /* Ends that time early, because the thread returns or goes on to wait. */
 void hki_task_record_unblock(struct hki_tasks *, hki_op_record *);
 /* Counts the rest of a collective as a wait of another thread, which sleeps on its event. */

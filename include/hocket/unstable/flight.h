@@ -33,7 +33,7 @@ typedef struct hk_flight {
     int same_machine;
     hk_flight_context context; /* zero if the record has none */
     hk_flight_history history;
-    uint32_t sample;               /* the latest one of history.samples */
+    uint32_t sample;               /* the worker's latest one of history.samples */
     int outlives_job;              /* the process still runs, but without a communicator */
     hk_flight_exception exception; /* in header.exception */
     hk_flight_exception reason;    /* in header.failure.reason, after `reason_offset` bytes */
@@ -63,6 +63,19 @@ HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t time
 HK_API void hk_tool_flight_exiting(void);
 /* Records the address of a framework's store, during a stage of hk_announce_startup. */
 HK_API void hk_tool_flight_store(const char *listens, const char *dials);
+
+typedef struct hk_flight_creation {
+    const char *name;        /* equal on the members, and on no other group of the job */
+    const char *job;         /* as for hk_announce_startup; NULL: the next four are not known */
+    const uint32_t *members; /* as the job counts; may be NULL */
+    uint32_t job_rank, job_ranks, first_local_rank, local_ranks;
+    uint32_t rank, ranks;
+    void *engine, *entry; /* the library's; NULL at first */
+} hk_flight_creation;
+
+/* Records that the calling thread creates a group. Repeat it, from any thread, to record that it
+ * still waits. The last call has `is_over`, and the error's text if it was a timeout. */
+HK_API void hk_tool_flight_creation(hk_flight_creation *, int is_over, const char *timeout);
 /* Records an exit code just before _exit(), which runs no exit handler. */
 HK_API void hk_tool_flight_exit(int code);
 /* Records the exception because of which a communicator is about to be destroyed, and keeps the

@@ -11,7 +11,6 @@
 
 #define HK_FLIGHT_FRAMES 120
 #define HK_FLIGHT_WAITS 4
-#define HK_FLIGHT_SAMPLES 6
 #define HK_FLIGHT_STACKS 14
 #define HK_FLIGHT_LONG_WAIT_NS 1000000000U
 #define HK_FLIGHT_MONITOR_NS 250000000ULL /* between two turns of a binding's monitor thread */

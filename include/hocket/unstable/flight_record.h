@@ -67,6 +67,20 @@ typedef struct hk_flight_peer {
     char host[44];
 } hk_flight_peer;
 
+/* A wait of another thread than the rank's worker (hk_flight_threads). */
+typedef enum hk_flight_side {
+    HK_FLIGHT_NO_SIDE,
+    HK_FLIGHT_SIDE_WORK,
+    HK_FLIGHT_MAY_LISTEN, /* in a barrier or an all_gather */
+    HK_FLIGHT_LISTENS
+} hk_flight_side;
+
+/* As the `algorithm` of an entry's call, these mark the creation of a group. Its members are the
+ * job's ranks `peer` + i * `tag`, for the bits i of `reduction`, or without bits for each i below
+ * its size. They are not known if `peer` is negative. Other runs may have the same uid. */
+#define HK_FLIGHT_NEW_GROUP UINT32_MAX
+#define HK_FLIGHT_STORE_GROUP (UINT32_MAX - 1)
+
 typedef struct hk_flight_comm {
     /* It is HK_STATUS_WAITING if `call` has been pending for a while, and
      * stays so if that call fails. Otherwise only uid, rank, ranks and open are valid. */
@@ -80,7 +94,10 @@ typedef struct hk_flight_comm {
     uint32_t failed;
     uint64_t calls;         /* hk_flight_counters.calls when the wait was first recorded */
     uint64_t waits_for_gpu; /* `call` needs nothing from other ranks now */
-    uint64_t padding[2];
+    /* Threads by the kernel's id; 0: not known. Releases before 0.9 leave these 0. */
+    uint32_t caller, waiter; /* that makes its calls; that waits for `call` */
+    uint32_t side;           /* an hk_flight_side */
+    uint32_t padding;
 } hk_flight_comm;
 
 /* The first failure of any communicator since the last bootstrap. */
@@ -144,8 +161,10 @@ typedef struct hk_flight_header {
 
     hk_flight_counters now, checkpoints[2]; /* the newer checkpoint first */
 
-    uint64_t job;         /* the uid of the first of its largest communicators; see `replaced` */
-    uint32_t rank, ranks; /* in that one */
+    /* The uid of the first of its largest communicators; see `replaced`. It is `startup_key` while
+     * all are smaller than the framework's job. */
+    uint64_t job;
+    uint32_t rank, ranks; /* in that one, or as the framework counts */
     int32_t pid;
     uint32_t link_mb_per_s; /* of its host; 0: not known */
     uint32_t waiting;       /* threads in a long wait */
@@ -190,6 +209,15 @@ typedef struct hk_flight_site {
     char function[28], data[40], group[24], line[152];
 } hk_flight_site;
 
+#define HK_FLIGHT_SAMPLES 6
+
+/* By the kernel's ids. All are 0 while only the main thread makes calls, and before release 0.9. */
+typedef struct hk_flight_threads {
+    uint32_t worker;                     /* whose waits hold up the rank */
+    uint32_t samples[HK_FLIGHT_SAMPLES]; /* of hk_flight_history.samples; 0: the worker */
+    uint32_t padding;
+} hk_flight_threads;
+
 /* What a language binding knows of the program: see call_site.h. */
 typedef struct hk_flight_context {
     uint64_t nsites;       /* site number n, from 0, is at n % HK_FLIGHT_SITES */
@@ -197,7 +225,8 @@ typedef struct hk_flight_context {
     /* Only release 0.5 sets these: its last stack sample, and the marks of its signal handler. */
     uint64_t stack_calls;
     uint32_t watches_sigterm, got_sigterm;
-    char activity[40], line[152], stack[3872];
+    char activity[40], line[152], stack[3840];
+    hk_flight_threads threads; /* in release 0.5, the end of `stack` */
 
     hk_flight_site sites[HK_FLIGHT_SITES];
 } hk_flight_context;

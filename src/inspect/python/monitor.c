@@ -96,8 +96,10 @@ static void *run(void *unused)
     monitor.is_ready = 1;
     hki_futex_wake(&monitor.is_ready, true);
     while (wait_for_turn()) {
-        const int caller = hk_tool_monitor();
-        if (caller && state) hki_python_record_stack(state, caller);
+        hki_caller idle[2];
+        hki_monitor_turn(idle);
+        for (int i = 0; i < 2 && state; i++)
+            if (idle[i].id) hki_python_record_stack(state, &idle[i], !i);
     }
     hk_tool_monitor_stop();
     if (state && py->Py_IsInitialized()) {

@@ -14,7 +14,6 @@ typedef struct python_stack {
 } python_stack;
 
 static const char at_exit[] = "waiting for its threads to exit";
-static _Atomic uint64_t caller_id;
 static uint64_t recorded_key, recorded_since_ns; /* the GIL guards them */
 
 static void add_frame(python_stack *s, const char *path, int line, const char *function)
@@ -70,36 +69,41 @@ static bool read_stack(const hki_cpython *py, void *thread, python_stack *s)
 }
 
 /* Returns the kernel id of the thread whose stack it has read, or 0. Needs the GIL. */
-static int read_caller_or_main(const hki_cpython *py, int caller, python_stack *s)
+static int read_caller_or_main(const hki_cpython *py, const hki_caller *caller, bool is_worker,
+                               python_stack *s)
 {
     void *caller_state = NULL, *main_state = NULL;
     for (void *thread = py->PyInterpreterState_ThreadHead(py->PyInterpreterState_Get()); thread;
          thread = py->PyThreadState_Next(thread)) {
-        if (py->PyThreadState_GetID(thread) == caller_id) caller_state = thread;
+        if (py->PyThreadState_GetID(thread) == caller->runtime_id) caller_state = thread;
         main_state = thread; /* the oldest comes last */
     }
-    return read_stack(py, caller_state, s) ? caller : read_stack(py, main_state, s) ? getpid() : 0;
+    if (read_stack(py, caller_state, s)) return (int)caller->id;
+    return (is_worker || (int)caller->id == getpid()) && read_stack(py, main_state, s) ? getpid()
+                                                                                       : 0;
 }
 
-void hki_python_note_caller(void)
+uint64_t hki_python_thread_id(void)
 {
     const hki_cpython *py = hki_python();
     void *state = py ? py->PyGILState_GetThisThreadState() : NULL;
-    if (state) caller_id = py->PyThreadState_GetID(state);
+    return state ? py->PyThreadState_GetID(state) : 0;
 }
 
-void hki_python_record_stack(void *own_state, int caller)
+void hki_python_record_stack(void *own_state, const hki_caller *caller, bool is_worker)
 {
     const hki_cpython *py = hki_python();
     if (!py) return;
     python_stack s;
     py->PyEval_RestoreThread(own_state);
-    const int thread = read_caller_or_main(py, caller, &s);
-    if (recorded_key != s.site.stack.key) recorded_since_ns = hki_now_ns();
-    recorded_key = s.site.stack.key;
+    const int thread = read_caller_or_main(py, caller, is_worker, &s);
+    if (thread == getpid()) {
+        if (recorded_key != s.site.stack.key) recorded_since_ns = hki_now_ns();
+        recorded_key = s.site.stack.key;
+    }
     hk_tool_python_check_interrupt(false);
     py->PyEval_SaveThread();
-    if (thread) hki_monitor_sample(thread, s.activity, s.site.line, &s.site.stack);
+    if (thread) hki_monitor_sample(thread, is_worker, s.activity, s.site.line, &s.site.stack);
 }
 
 static hk_python_site own_site(void)

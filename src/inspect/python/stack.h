@@ -3,15 +3,15 @@
 #ifndef HKI_PYTHON_STACK_H
 #define HKI_PYTHON_STACK_H
 
+#include "diag/callers.h"
+
 #include <hocket/unstable/python.h>
 
-#include <stdbool.h>
-
-/* Notes that the calling thread is the one that makes the program's calls. Needs no GIL. */
-void hki_python_note_caller(void);
-/* Records the stack of that thread, whose kernel id is `caller`, or else that of the main thread.
- * Takes the GIL with `own_state`, the PyThreadState of the calling thread. */
-void hki_python_record_stack(void *own_state, int caller);
+/* Returns Python's id of the calling thread, or 0. It does not need the GIL. */
+uint64_t hki_python_thread_id(void);
+/* Records the stack of a thread. The main thread stands in for a worker that is at no line of the
+ * user. Takes the GIL with `own_state`, the PyThreadState of the calling thread. */
+void hki_python_record_stack(void *own_state, const hki_caller *, bool is_worker);
 
 /* These read the calling thread's stack, and need the GIL. */
 bool hki_python_is_in_program(void);
