@@ -179,7 +179,7 @@ typedef enum recorded_wait { NOT_RECORDED, OF_ISSUER, OF_OTHER_THREAD } recorded
 
 static void record_wait(hki_engine *e, recorded_wait *wait)
 {
-    if (!wait || *wait) return;
+    if (!wait || *wait || hki_in_side_wait) return;
     *wait = hki_recorder_is_issuer(&e->recorder) ? OF_ISSUER : OF_OTHER_THREAD;
     hki_recorder_begin_wait(&e->recorder, *wait == OF_ISSUER, hki_now_ns());
 }
