@@ -7,9 +7,10 @@ from typing import Any
 
 import torch.distributed as dist
 
+from .._errors import BootFailed
 from . import _patches
 from .backend import _gpu, _lifetime, _reconfigure
-from .backend._connect import connect
+from .backend._connect import _parent, connect
 from .backend._group import Group, Joined
 from .backend.fallback import _python_group
 from .base import _startup
@@ -22,6 +23,20 @@ from .training._gradient_wire import compress_by_variable
 def is_idle_nccl(backend: str) -> bool:
     """Returns whether this is NCCL on a machine without a GPU, where torch cannot create it."""
     return backend == "nccl" and not _gpu.has_gpu()
+
+
+def connect_recorded(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
+    """Connects a group other than the default one."""
+    members = list(o.global_ranks_in_group)
+    if pg_options is None and _parent(members) is not None:
+        return connect(o, pg_options, behavior)  # its calls are recorded like any others
+    try:
+        with _startup.creating(o):
+            return connect(o, pg_options, behavior)
+    except BootFailed as error:
+        if members != list(range(len(members))):
+            error.args = (f"{error} (these are ranks of the group of global ranks {members})",)
+        raise
 
 
 def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
@@ -43,9 +58,11 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
         joined, is_native = _reconfigure.unconnected(o, pg_options, behavior)
     else:
         with _lifetime.starting_anew(), _startup.ending():
-            if not dist.is_initialized():
+            if dist.is_initialized():
+                joined, is_native = connect_recorded(o, pg_options, behavior)
+            else:
                 _startup.begin_with_store(o.store, o.group_rank, o.group_size)
-            joined, is_native = connect(o, pg_options, behavior)
+                joined, is_native = connect(o, pg_options, behavior)
     name = found.get("group_desc") or "undefined"
     joined[0].name_group(str(o.group_id) if name == "undefined" else name, o.global_ranks_in_group)
     backend = new_backend(o, joined, is_native, behavior, len(backends) > 1)

@@ -3,20 +3,41 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
+import ctypes
+import itertools
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
-from ... import _threads, _uncaught, _values
+import torch.distributed as dist
+
+from ... import _handle, _threads, _uncaught, _values
 from ..._library import library
 
 _INIT = "init_process_group"
 _UPDATE_SECONDS = 0.2
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 _updaters: list[tuple[_threads.Event, _threads.Event]] = []  # the ends of thread and stage
+_store_groups: dict[int, Iterator[int]] = collections.defaultdict(itertools.count)  # by size
 os.register_at_fork(after_in_child=_updaters.clear)
+os.register_at_fork(after_in_child=_store_groups.clear)
+
+
+class _Creation(ctypes.Structure):
+    """hk_flight_creation"""
+
+    _fields_ = (
+        ("name", ctypes.c_char_p),
+        ("job", ctypes.c_char_p),
+        ("members", ctypes.POINTER(ctypes.c_uint32)),
+        ("job_numbers", ctypes.c_uint32 * 4),
+        ("group_numbers", ctypes.c_uint32 * 2),
+        ("private", ctypes.c_void_p * 2),
+    )
 
 
 def _local_ranks(host: str | None, rank: int, size: int) -> tuple[int, int]:
@@ -30,29 +51,40 @@ def _local_ranks(host: str | None, rank: int, size: int) -> tuple[int, int]:
     return 0, 0
 
 
+def _key(job: str) -> bytes:
+    return os.fsencode(f"{job} {_values.getenv('HOCKET_JOB') or None}")
+
+
+def _repeat(function: Callable[[], object]) -> tuple[_threads.Event, _threads.Event]:
+    """Returns the end of a new thread, and the event that ends it. Raises RuntimeError."""
+    ended = _threads.Event()
+
+    def update() -> None:
+        while not ended.wait(_UPDATE_SECONDS):
+            function()
+
+    return _threads.start(update), ended
+
+
 def begin(stage: str, job: str = "", host: str | None = None, rank: int = 0, size: int = 0) -> None:
     """Starts a stage, unless one is in progress. A thread keeps the record's time current."""
     if _updaters:
         return
-    key = os.fsencode(f"{job} {_values.getenv('HOCKET_JOB') or None}") if job else None
+    key = _key(job) if job else None
     arguments = stage.encode(), key, rank, size, *_local_ranks(host, rank, size)
-    announce, ended = library().free.hk_announce_startup, _threads.Event()
-
-    def update() -> None:
-        while not ended.wait(_UPDATE_SECONDS):
-            announce(*arguments)
-
+    announce = library().free.hk_announce_startup
     with contextlib.suppress(RuntimeError):  # the process may start no thread
-        _updaters.append((_threads.start(update), ended))
+        _updaters.append(_repeat(lambda: announce(*arguments)))
         announce(*arguments)
 
 
 def end() -> None:
-    while _updaters:
-        thread_ended, ended = _updaters.pop()
-        ended.set()
-        thread_ended.wait()
-        library().free.hk_announce_startup(None, None, 0, 0, 0, 0)
+    with contextlib.suppress(IndexError):  # another thread may take the last one
+        while True:
+            thread_ended, ended = _updaters.pop()
+            ended.set()
+            thread_ended.wait()
+            library().free.hk_announce_startup(None, None, 0, 0, 0, 0)
 
 
 def note_store(listens: str = "", dials: str = "") -> None:
@@ -76,11 +108,62 @@ def begin_rendezvous(url: str) -> None:
             note_store(*((address, "") if serves else ("", address)))
 
 
-def begin_with_store(store: Any, rank: int, size: int) -> None:
+def _address(store: Any) -> tuple[str | None, str]:
+    """Returns the host of a store, if it has one, and its port or the like."""
     while hasattr(store, "underlying_store"):
         store = store.underlying_store
     place = getattr(store, "port", None) or getattr(store, "path", None) or os.getppid()
-    begin(_INIT, str(place), None, rank, size)
+    return getattr(store, "host", None), str(place)
+
+
+def begin_with_store(store: Any, rank: int, size: int, stage: str = _INIT) -> None:
+    begin(stage, _address(store)[1], None, rank, size)
+
+
+def _describe(o: Any, name: str) -> _Creation:
+    members = list(o.global_ranks_in_group)
+    creation = _Creation(f"{name} {members}".encode(), group_numbers=(o.group_rank, o.group_size))
+    if members:
+        creation.members = (ctypes.c_uint32 * len(members))(*members)
+    if dist.is_initialized():
+        host, place = _address(dist.distributed_c10d._get_default_store())
+        rank, size = dist.get_rank(), dist.get_world_size()
+        creation.job = _key(f"{host}:{place}")
+        creation.job_numbers = rank, size, *_local_ranks(host, rank, size)
+    return creation
+
+
+@contextlib.contextmanager
+def creating(o: Any) -> Iterator[None]:
+    """Records the bootstrap of a group other than the default one, and this rank's global number.
+
+    Several threads may do so at once. A group without a name is known by how many of its size came
+    before. The first group of a process without a default group is its start-up.
+    """
+    name = str(o.group_id) or f"#{next(_store_groups[o.group_size])}"
+    if not dist.is_initialized() and not any(handle.at for handle in list(_handle._handles)):
+        begin_with_store(o.store, o.group_rank, o.group_size, "the creation of a group")
+        with ending():
+            yield
+        return
+    creation, record = ctypes.byref(_describe(o, name)), library().free.hk_tool_flight_creation
+    deadline, timeout, updater = time.monotonic() + o.timeout.total_seconds(), None, None
+    try:
+        record(creation, False, None)
+        with contextlib.suppress(RuntimeError):  # the process may start no thread
+            updater = _repeat(lambda: record(creation, False, None))
+        yield
+    except BaseException as error:
+        if isinstance(error, Exception) and time.monotonic() >= deadline:
+            timeout = str(error).encode(errors="replace")
+        else:
+            _uncaught.note_current()
+        raise
+    finally:
+        if updater:
+            updater[1].set()
+            updater[0].wait()
+        record(creation, True, timeout)
 
 
 @contextlib.contextmanager
