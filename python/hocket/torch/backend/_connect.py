@@ -184,6 +184,7 @@ def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavi
     handle = parent._handle.group(ranks)
     if behavior.new_group_waits and not recovery_loops and not _gloo_settings.connects_lazily():
         try:
+            handle.name_group("", [parent._handle.job_ranks[rank] for rank in ranks])
             handle.set_timeout(timeout.total_seconds())
             _tree.barrier(handle)
         except BaseException:

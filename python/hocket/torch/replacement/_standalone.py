@@ -26,7 +26,7 @@ _REAL_GLOO_CALLERS = ("torch.distributed.distributed_c10d", _create.__name__)
 
 def _new_backend(description: Any, options: Options | None, behavior: Behavior) -> Any:
     """Returns None in Gloo's place if the ranks have no native backend."""
-    joined, is_native = _connect.connect(description, options, behavior)
+    joined, is_native = _create.connect_recorded(description, options, behavior)
     if behavior.falls_back_to_gloo and not is_native:
         joined[0].destroy(0.0)
         return None
