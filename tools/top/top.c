@@ -72,7 +72,7 @@ static const char doc[] =
 
 static bool is_selected(const flight_job *job)
 {
-    return job->running && (!given.job || flight_job_matches(job, given.job));
+    return job->running && (given.job ? flight_job_matches(job, given.job) : !job->is_helper);
 }
 
 static void take_snapshot(top_snapshot *s)

@@ -158,6 +158,37 @@ bool flight_rank_waits_for_gpu(const flight_rank *r)
     return false;
 }
 
+bool flight_is_wait_of(const hk_flight_comm *wait, uint32_t thread)
+{
+    return thread ? thread == (wait->waiter ? wait->waiter : wait->caller) : !wait->side;
+}
+
+bool flight_is_member(const hk_flight_comm *wait, uint32_t rank)
+{
+    const hk_flight_signature *s = &wait->call.signature;
+    if (s->peer < 0 || s->tag <= 0 || rank < (uint32_t)s->peer) return false;
+    const uint32_t offset = rank - (uint32_t)s->peer, i = offset / (uint32_t)s->tag;
+    return offset % (uint32_t)s->tag == 0 &&
+           (s->reduction ? i < 64 && s->reduction >> i & 1 : i < wait->status.ranks);
+}
+
+const hk_flight_sample *flight_rank_sample(const flight_rank *r)
+{
+    static const hk_flight_sample none;
+    const hk_flight *f = r->record;
+    const uint32_t *threads = f->context.threads.samples;
+    if (!r->thread) {
+        const bool is_own = !threads[f->sample] || threads[f->sample] == f->context.threads.worker;
+        return is_own ? &f->history.samples[f->sample] : &none;
+    }
+    const hk_flight_sample *latest = &none;
+    for (size_t i = 0; i < HK_FLIGHT_SAMPLES; i++) {
+        const hk_flight_sample *s = &f->history.samples[i];
+        if (threads[i] == r->thread && *s->line && s->last_ns > latest->last_ns) latest = s;
+    }
+    return latest;
+}
+
 static int wait_priority(const flight_rank *r, const hk_flight_comm *comm)
 {
     return 2 * flight_is_awaited(r, comm) + flight_op(&comm->call.signature).collective;
@@ -168,11 +199,23 @@ const hk_flight_comm *flight_rank_wait(const flight_rank *r)
     const hk_flight_comm *best = NULL;
     for (uint32_t i = 0; r->record && i < r->record->ncomms; i++) {
         const hk_flight_comm *c = &r->record->comms[i];
-        if (!flight_waited_ns(r, c) || !wait_priority(r, c)) continue;
+        if (!flight_waited_ns(r, c) || !wait_priority(r, c) || !flight_is_wait_of(c, r->thread))
+            continue;
         const int order = best ? wait_priority(r, c) - wait_priority(r, best) : 1;
         if (order > 0 || (!order && flight_waited_ns(r, c) > flight_waited_ns(r, best))) best = c;
     }
     return best;
+}
+
+static bool is_of_other_thread(const flight_rank *r, const hk_flight_call *call)
+{
+    const uint32_t worker = r->record->context.threads.worker, own = r->thread ? r->thread : worker;
+    const hk_flight_comm *comm = worker ? flight_rank_comm(r, call->comm) : NULL;
+    if (!comm) return false;
+    if (comm->waiter && comm->call.seq == call->seq &&
+        comm->call.signature.op == call->signature.op)
+        return !flight_is_wait_of(comm, r->thread);
+    return comm->caller && comm->caller != own;
 }
 
 const hk_flight_call *flight_rank_last_call(const flight_rank *r)
@@ -185,6 +228,10 @@ const hk_flight_call *flight_rank_last_call(const flight_rank *r)
     while ((r->record->header.end || *r->record->header.exception || has_runtime) && n &&
            flight_is_destroy(&r->record->calls[n - 1].signature))
         n--; /* the runtime's clean-up after an error */
+    uint32_t own = n;
+    while (own && is_of_other_thread(r, &r->record->calls[own - 1]))
+        own--;
+    if (own || (n && r->record->calls[n - 1].status == HK_FLIGHT_PENDING)) n = own;
     return n ? &r->record->calls[n - 1] : NULL;
 }
 

@@ -24,10 +24,16 @@ uint64_t flight_waited_ns(const flight_rank *, const hk_flight_comm *);
 bool flight_is_awaited(const flight_rank *, const hk_flight_comm *);
 /* Returns whether the rank is held up by its CUDA stream, or by a copy to or from its GPU. */
 bool flight_rank_waits_for_gpu(const flight_rank *);
-/* Returns the communicator whose wait holds up the rank, or else has a collective pending, or NULL.
- */
+/* Returns whether a wait is that of a thread, or of the worker for 0. */
+bool flight_is_wait_of(const hk_flight_comm *, uint32_t thread);
+/* Returns whether a rank of the job is known to be a member of the group that a wait creates. */
+bool flight_is_member(const hk_flight_comm *, uint32_t rank);
+/* Returns the latest sample of the rank's `thread`. It has no line if there is none. */
+const hk_flight_sample *flight_rank_sample(const flight_rank *);
+/* Returns the communicator whose wait holds up the rank's `thread`, or else has a collective
+ * pending, or NULL. */
 const hk_flight_comm *flight_rank_wait(const flight_rank *);
-/* Returns its last call before any failure, or NULL. */
+/* Returns that thread's last call before any failure, or NULL. */
 const hk_flight_call *flight_rank_last_call(const flight_rank *);
 /* Returns the rank's failure, or NULL if it has none or has since continued. */
 const hk_flight_failure *flight_rank_failure(const flight_rank *);
@@ -63,6 +69,7 @@ bool flight_is_destroy(const hk_flight_signature *);
 bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
 /* Returns the name from hk_tool_name_group, or NULL. */
 const char *flight_group_name(const flight_job *, uint32_t comm);
+const char *flight_creation_name(const hk_flight_signature *);
 /* Describes a call, and its communicator unless that is the job's. Returns `out`. */
 const char *flight_call_text(const flight_job *, uint32_t comm, const hk_flight_signature *,
                              uint64_t seq, char out[HK_TOOL_TEXT]);

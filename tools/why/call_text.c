@@ -55,12 +55,20 @@ static bool use_job_rank(const flight_job *job, uint32_t comm, hk_flight_signatu
     return false;
 }
 
+const char *flight_creation_name(const hk_flight_signature *call)
+{
+    return call->algorithm == HK_FLIGHT_NEW_GROUP ? "new_group" : "the creation of a group";
+}
+
 const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,
                              uint64_t seq, char out[HK_TOOL_TEXT])
 {
+    if (flight_is_creation(call)) {
+        snprintf(out, HK_TOOL_TEXT, "%s", flight_creation_name(call));
+        return out;
+    }
     const bool is_group = comm != (uint32_t)(job->header->job >> 32);
-    const char *group = is_group ? flight_group_name(job, comm) : NULL,
-               *name = tag_name(job, call->tag);
+    const char *group = flight_group_name(job, comm), *name = tag_name(job, call->tag);
     hk_flight_signature shown = *call;
     const bool has_job_ranks = group && use_job_rank(job, comm, &shown);
     hk_tool_flight_site_text(&shown, seq, any_site(job, comm, call, seq), out);

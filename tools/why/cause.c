@@ -21,8 +21,7 @@ static void take_view(flight_job *job, const hk_flight_peer *view, size_t *unrea
 
 static bool on_one_machine(const flight_rank *a, const flight_rank *b)
 {
-    if (a->record && b->record) return a->record->header.machine == b->record->header.machine;
-    return !a->record && !b->record && strcmp(a->host, b->host) == 0;
+    return !a->record == !b->record && flight_same_host(a, b);
 }
 
 /* Both sides of a partition report the other. Blames the side that more ranks name, and rather one

@@ -137,6 +137,8 @@ void cause_from_network(cause *);
 /* Adds the ranks that a start-up waits for, and that have no record. */
 void cause_add_missing_ranks(flight_job *);
 bool cause_from_bootstrap(cause *);
+/* Explains the creation of a group that lacks no rank with a record. */
+bool cause_from_creation(cause *);
 /* Finds two ranks that cannot open their first connection. */
 bool cause_from_blocked_pair(cause *);
 

@@ -189,13 +189,16 @@ static void prefer_slow_exit(cause *c)
 void cause_from_failure(cause *c)
 {
     const hk_flight_failure *f = c->failure;
-    c->ranks[0] = f->reporter.rank;
-    c->ranks[1] = f->culprit.rank;
+    const flight_rank *reporter = flight_job_find(c->job, f->reporter.token),
+                      *culprit = flight_job_find(c->job, f->culprit.token);
+    c->ranks[0] = reporter ? reporter->rank : f->reporter.rank;
+    c->ranks[1] = culprit ? culprit->rank : f->culprit.rank;
     c->calls[0] = (hk_flight_call){f->seq, f->seq ? f->comm : 0, .signature = f->call};
     c->calls[1] = (hk_flight_call){f->their_seq, f->comm, .signature = f->theirs};
     if (f->status == HK_MISMATCH) return explain_mismatch(c);
     if (f->status == HK_TIMEOUT && cause_from_waits(c, SHORT_HANG_NS, true))
         return prefer_slow_exit(c);
+    if (flight_is_creation(&f->call) && cause_from_creation(c)) return;
     if (may_end_a_hang(c) && cause_from_waits(c, CAUSE_HANG_NS, false)) return;
     explain_loss(c);
 }

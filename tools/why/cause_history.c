@@ -144,6 +144,8 @@ static void select_sample(hk_flight *f, time_span span, uint64_t calls)
         if (s->last_ns && first_ns >= span.end_ns) *s->line = 0;
         const int64_t ns = (int64_t)(MIN(flight_unix_ns(f, s->last_ns), span.end_ns) -
                                      MAX(first_ns, span.begin_ns));
+        const uint32_t thread = f->context.threads.samples[i];
+        if (thread && thread != f->context.threads.worker) continue;
         if (!*s->line || s->calls < calls || ns <= most) continue;
         most = ns;
         f->sample = i;
@@ -191,7 +193,9 @@ static hk_flight *rewind_record(const cause *c, const hk_flight *latest, time_sp
     if (f->header.exception_calls >= f->header.now.calls)
         f->header.exception_calls = f->header.now.calls - 1;
     for (hk_flight_comm *comm = f->comms; comm < f->comms + f->ncomms; comm++) {
-        const uint64_t entered = comm->entered;
+        const bool is_created_later = flight_is_creation(&comm->call.signature) &&
+                                      flight_unix_ns(f, comm->call.begin_ns) > at_ns;
+        const uint64_t entered = is_created_later ? 0 : comm->entered;
         for (const hk_flight_comm *w = f->history.waits; w < f->history.waits + HK_FLIGHT_WAITS;
              w++)
             if (w->status.uid == comm->status.uid && contains(span_of(f, w), at_ns)) *comm = *w;

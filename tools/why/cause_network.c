@@ -33,6 +33,7 @@ static void find_fault(cause *c)
 
 static bool is_on(const flight_rank *r, const hk_path_end *end)
 {
+    if (r->record) return r->record->header.machine == end->machine;
     return strncmp(r->host, end->host, sizeof end->host - 1) == 0;
 }
 

@@ -55,16 +55,48 @@ static bool is_late(const hk_flight *waiter, const flight_rank *r)
            (root_misses(h, r->rank) && !*h->stage && !is_routable(b->listens));
 }
 
+/* Returns a long creation of a group, and rather that of its root, or NULL. */
+static const hk_flight_comm *find_creation(const flight_job *job, const flight_rank **creator)
+{
+    const hk_flight_comm *found = NULL;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        for (uint32_t k = 0; r->record && !r->record->header.stage_ns && k < r->record->ncomms;
+             k++) {
+            const hk_flight_comm *wait = &r->record->comms[k];
+            if (!flight_is_creation(&wait->call.signature) ||
+                flight_waited_ns(r, wait) < (wait->failed ? 1 : CAUSE_HANG_NS) ||
+                (found && wait->status.rank >= found->status.rank))
+                continue;
+            found = wait;
+            *creator = r;
+        }
+    return found;
+}
+
+/* Of a member without a record. The root of a group replies through the store within a second. */
+static bool is_late_member(const flight_rank *creator, const hk_flight_comm *wait, uint32_t rank)
+{
+    const hk_flight_header *h = &creator->record->header;
+    const hk_flight_bootstrap *b = &creator->record->history.bootstrap;
+    if (!flight_is_member(wait, rank)) return false;
+    if (rank - h->first_local_rank < h->local_ranks) return true;
+    return rank == (uint32_t)wait->call.signature.peer && wait->status.rank && !h->bootstrap_ns &&
+           !*b->dials && !*b->error && flight_waited_ns(creator, wait) >= 2 * CAUSE_HANG_NS;
+}
+
 void cause_add_missing_ranks(flight_job *job)
 {
     const flight_rank *waiter = starting_rank(job);
+    const hk_flight_comm *creation = find_creation(job, &waiter);
     if (!waiter) return;
+    const flight_rank creator = *waiter; /* the ranks may move */
     const hk_flight *f = waiter->record;
     for (uint32_t rank = 0, i = 0, known = (uint32_t)job->n; rank < MAX_MISSING_RANK; rank++) {
         while (i < known && job->ranks[i].rank < rank)
             i++;
         if ((i == known || job->ranks[i].rank != rank) &&
-            (is_local(f, rank) || root_misses(&f->header, rank)))
+            (creation ? is_late_member(&creator, creation, rank)
+                      : is_local(f, rank) || root_misses(&f->header, rank)))
             *flight_job_append(job) = (flight_rank){~(uint64_t)rank, rank, .host = "?"};
     }
     flight_job_complete(job);
@@ -145,11 +177,33 @@ bool cause_from_blocked_pair(cause *c)
     return text;
 }
 
+bool cause_from_creation(cause *c)
+{
+    const flight_rank *creator = NULL;
+    const hk_flight_comm *wait = find_creation(c->job, &creator);
+    if (!wait) return false;
+    const hk_flight_bootstrap *b = &creator->record->history.bootstrap;
+    take_waiter(c, *b->dials && *b->error ? FOUND_NOT_CONNECTED : FOUND_STARTING, creator);
+    c->ns = flight_waited_ns(creator, wait);
+    c->number = (int)wait->status.ranks;
+    c->text = flight_creation_name(&wait->call.signature);
+    const uint32_t missing = c->ranks[1];
+    for (uint32_t rank = 0, i = 0; !wait->status.rank && rank < c->job->size; rank++)
+        if (flight_is_member(wait, rank) && i++ == missing) {
+            c->finding = FOUND_NOT_HEARD;
+            c->ranks[1] = rank;
+        }
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        if (!r->record && !r->pid && is_late_member(creator, wait, r->rank))
+            cause_blame(c, FOUND_NOT_JOINED, r);
+    return true;
+}
+
 bool cause_from_bootstrap(cause *c)
 {
     const flight_rank *const ranks = c->job->ranks, *const end = ranks + c->job->n;
     const flight_rank *waiter = starting_rank(c->job), *missed = NULL;
-    if (explain_error(c, false)) return true;
+    if (explain_error(c, false) || cause_from_creation(c)) return true;
     if (!waiter) return false;
     const hk_flight *f = waiter->record;
     take_waiter(c, FOUND_STARTING, waiter);

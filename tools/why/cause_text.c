@@ -173,7 +173,7 @@ size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, 
     for (size_t i = 0; i < job->n; i++) {
         if (!selected[i]) continue;
         if (!n++) first = &job->ranks[i];
-        one_host &= strcmp(first->host, job->ranks[i].host) == 0;
+        one_host &= flight_same_host(first, &job->ranks[i]);
     }
     cause_say(text, "%s%s", *text ? "rank" : "Rank", n == 1 ? "" : "s");
     for (size_t i = 0; i < job->n && ranges <= NAMED_RANGES; i++) {
@@ -370,6 +370,21 @@ static void say_last_to_call(cause *c)
                   behind->host, behind->pid);
 }
 
+/* The records cannot tell a listener from a thread that waits in vain. */
+static void say_side_wait(cause *c)
+{
+    for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++)
+        for (uint32_t k = 0; r->record && k < r->record->ncomms; k++) {
+            const hk_flight_comm *wait = &r->record->comms[k];
+            const uint64_t ns = flight_waited_ns(r, wait);
+            if (!wait->side || ns < CAUSE_HANG_NS) continue;
+            cause_say(c->advice, "A thread of rank %u has waited %s", r->rank,
+                      cause_duration((double)ns / 1e9, (char[24]){0}));
+            say_call(c, c->advice, " in ", &wait->call);
+            return cause_say(c->advice, ", which is normal if it listens for commands. ");
+        }
+}
+
 static void advise(cause *c, const flight_rank *r)
 {
     const hk_flight_call *call = c->kind == CAUSE_LATE ? flight_rank_last_call(r) : NULL;
@@ -391,6 +406,7 @@ static void advise(cause *c, const flight_rank *r)
                   "Rank %u (host %s, pid %d) is a straggler: the others wait for it %.0f %% of the "
                   "time. ",
                   slowest->rank, slowest->host, slowest->pid, 100 * lead);
+    if (c->finding == FOUND_NOTHING || c->finding == FOUND_IDLE) say_side_wait(c);
     expand(c, c->advice, advice_of(c, r));
     for (const flight_rank *peer = c->job->ranks; peer < c->job->ranks + c->job->n; peer++)
         if (c->finding == FOUND_UNEXPLAINED && peer->rank == c->ranks[1] && !peer->record &&

@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Explains a hang by the wait-for graph of a job, across its communicators. It follows the edges
- * from every rank that has waited long. The cause is a rank at which they end, or else a cycle. */
+ * from every rank that has waited long. The cause is a rank at which they end, or else a cycle.
+ *
+ * An edge leads to the thread that would make the missing call. The search starts from the workers,
+ * and only then from other threads, which may just be listening for commands. */
 #include "why/cause.h"
 
 #include <stdlib.h>
@@ -13,7 +16,9 @@ typedef enum wait_edge {
 } wait_edge;
 
 typedef struct wait_node {
-    bool blocked, reached;
+    bool blocked, reached;   /* its worker */
+    uint32_t reached_thread; /* another one; 0: none */
+    uint32_t thread;         /* to which `verdict` applies */
     cause_finding verdict; /* if the edges end here */
     size_t waiters;        /* ranks with an EDGE_ABSENT to it */
     enum { NEW, ON_PATH, DONE } mark;
@@ -28,7 +33,7 @@ typedef struct wait_graph {
     const flight_rank *ranks;
     size_t n;
     uint64_t least_ns;
-    bool timed_out;
+    bool timed_out, from_side_waits;
     wait_node *nodes;
 } wait_graph;
 
@@ -83,6 +88,10 @@ static wait_edge edge_to(const flight_job *job, const flight_rank *from, const h
     const hk_tool_op op = flight_op(&wait->call.signature);
     const hk_flight_comm *theirs = flight_rank_comm(to, flight_comm_id(wait));
     const bool named = wait->peer.token == to->token;
+    if (flight_is_creation(&wait->call.signature)) {
+        if (from == to || !flight_is_member(wait, to->rank)) return EDGE_NONE;
+        return !to->record || (theirs && theirs->entered) ? EDGE_TRANSFER : EDGE_ABSENT;
+    }
     if (!op.collective) {
         if (!named && (!theirs || from == to || !receives_from_any(wait))) return EDGE_NONE;
         return has_matching_call(to, wait) ? EDGE_TRANSFER : EDGE_ABSENT;
@@ -121,11 +130,64 @@ static bool blocks(const wait_graph *g, const flight_rank *r, const hk_flight_co
            flight_waited_ns(r, comm) >= (g->least_ns < BLOCKED_NS ? g->least_ns : BLOCKED_NS);
 }
 
+static bool is_blocked(const wait_graph *g, const flight_rank *r, uint32_t thread)
+{
+    for (uint32_t k = 0; r->record && k < r->record->ncomms; k++)
+        if (flight_is_wait_of(&r->record->comms[k], thread) && blocks(g, r, &r->record->comms[k]))
+            return true;
+    return false;
+}
+
+static uint32_t caller_of(const flight_rank *r, const hk_flight_comm *wait)
+{
+    const hk_flight_comm *its = flight_rank_comm(r, flight_comm_id(wait));
+    return its ? its->caller : 0;
+}
+
+/* Returns the thread of `to` that would end a wait, or 0 for its worker. The last one to use the
+ * communicator may have done so only during the set-up, so it must also have the waiter's role. */
+static uint32_t awaited_thread(const flight_rank *from, const hk_flight_comm *wait,
+                               const flight_rank *to)
+{
+    const uint32_t caller = caller_of(to, wait);
+    if (!caller || !to->record->context.threads.worker ||
+        caller == to->record->context.threads.worker)
+        return 0;
+    const bool is_main = caller == (uint32_t)to->pid;
+    if (wait->side || (is_main && wait->waiter == (uint32_t)from->pid)) return caller;
+    return !is_main && strcmp(flight_op(&wait->call.signature).name, "send") == 0 ? caller : 0;
+}
+
+/* Returns whether `to` holds up a thread other than the worker, rather than having no command. */
+static bool owes_call(const wait_graph *g, const hk_flight_comm *wait, const flight_rank *to)
+{
+    if (to->state == HK_FLIGHT_STOPPED || to->state == HK_FLIGHT_UNREACHABLE ||
+        (wait->failed && g->timed_out) || flight_is_creation(&wait->call.signature))
+        return true;
+    const uint32_t caller = caller_of(to, wait);
+    if (!caller || wait->side == HK_FLIGHT_LISTENS) return false;
+    return wait->side == HK_FLIGHT_SIDE_WORK ||
+           (caller != (uint32_t)to->pid && caller != to->record->context.threads.worker);
+}
+
+static bool is_reached(const wait_node *node, const hk_flight_comm *wait)
+{
+    return (node->reached && !wait->side) ||
+           (node->reached_thread && flight_is_wait_of(wait, node->reached_thread));
+}
+
+static wait_edge graph_edge(const wait_graph *g, size_t from, const hk_flight_comm *wait, size_t to)
+{
+    if (wait->side && !is_reached(&g->nodes[from], wait) && !owes_call(g, wait, &g->ranks[to]))
+        return EDGE_NONE;
+    return edge_to(g->cause->job, &g->ranks[from], wait, &g->ranks[to]);
+}
+
 /* A healthy job may keep a receive pending for ever, or a thread in a receive from any rank. */
 static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_comm *wait)
 {
     const uint64_t ns = flight_waited_ns(r, wait);
-    if (!ns || ns < g->least_ns) return false;
+    if (!ns || ns < g->least_ns || (wait->side && !g->from_side_waits)) return false;
     if (flight_op(&wait->call.signature).collective) return true;
     if (!flight_is_awaited(r, wait)) return false;
     for (size_t i = 0; receives_from_any(wait) && !g->timed_out && i < g->n; i++) {
@@ -149,7 +211,8 @@ static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
                              (g->timed_out || flight_waited_ns(waiter, wait) >= CAUSE_HANG_NS);
     if (r->state == HK_FLIGHT_DEAD && !ended_later) return FOUND_DEATH;
     if (flight_rank_waits_for_gpu(r) && waiter != r) return FOUND_LATE;
-    if (g->nodes[i].blocked || edge != EDGE_ABSENT) return FOUND_NOTHING;
+    if (edge != EDGE_ABSENT || is_blocked(g, r, awaited_thread(waiter, wait, r)))
+        return FOUND_NOTHING;
     /* After a slow reply, the record of rank i may be older than the wait. */
     if (waiter->reply_ns && !wait->failed && r->state == HK_FLIGHT_RUNNING &&
         flight_waited_ns(waiter, wait) < waiter->reply_ns + BLOCKED_NS)
@@ -161,13 +224,22 @@ static bool is_followed(const wait_graph *g, size_t i, const hk_flight_comm *wai
 {
     const flight_rank *r = &g->ranks[i];
     if (r->state == HK_FLIGHT_UNREACHABLE) return false; /* it would blame this side */
-    return is_hang(g, r, wait) || (g->nodes[i].reached && blocks(g, r, wait));
+    return is_hang(g, r, wait) || (is_reached(&g->nodes[i], wait) && blocks(g, r, wait));
 }
 
-/* Visits each rank once at first, and again if an edge reaches it. */
+/* Returns whether the thread was not reached before. */
+static bool reach(wait_node *node, uint32_t thread)
+{
+    if (thread ? node->reached_thread != 0 : node->reached) return false;
+    node->reached |= !thread;
+    if (thread) node->reached_thread = thread;
+    return true;
+}
+
+/* Visits each rank once at first, and again if an edge reaches its worker or another thread. */
 static void follow_edges(wait_graph *g)
 {
-    size_t *queue = tool_alloc(2 * g->n * sizeof *queue), n = 0;
+    size_t *queue = tool_alloc(3 * g->n * sizeof *queue), n = 0;
     for (; n < g->n; n++)
         queue[n] = n;
     for (size_t at = 0; at < n; at++) {
@@ -176,12 +248,14 @@ static void follow_edges(wait_graph *g)
             const hk_flight_comm *wait = &r->record->comms[k];
             if (!is_followed(g, queue[at], wait)) continue;
             for (size_t i = 0; i < g->n; i++) {
-                const wait_edge edge = edge_to(g->cause->job, r, wait, &g->ranks[i]);
+                const wait_edge edge = graph_edge(g, queue[at], wait, i);
                 wait_node *node = &g->nodes[i];
                 if (!edge) continue;
-                if (!node->verdict) node->verdict = verdict_of(g, r, wait, edge, i);
-                if (!node->verdict && !node->reached) queue[n++] = i;
-                node->reached |= !node->verdict;
+                if (!node->verdict) {
+                    node->verdict = verdict_of(g, r, wait, edge, i);
+                    node->thread = awaited_thread(r, wait, &g->ranks[i]);
+                }
+                if (!node->verdict && reach(node, node->thread)) queue[n++] = i;
                 node->waiters += edge == EDGE_ABSENT;
                 if (flight_waited_ns(r, wait) <= node->longest_ns) continue;
                 node->longest = wait;
@@ -212,6 +286,9 @@ static void find_waiters(const wait_graph *g)
                            flight_op(&wait->call.signature).collective &&
                            flight_op(&call->signature).collective &&
                            flight_waited_ns(&g->ranks[i], wait));
+        if (c->is_waiter[i] && wait && wait->side) c->job->ranks[i].thread = wait->waiter;
+        if (c->is_culprit[i] && c->finding == FOUND_LATE)
+            c->job->ranks[i].thread = g->nodes[i].thread;
     }
 }
 
@@ -234,14 +311,13 @@ static size_t find_cycle(wait_graph *g, size_t i)
     wait_node *node = &g->nodes[i];
     const flight_rank *r = &g->ranks[i];
     if (node->mark == ON_PATH) return i;
-    if (node->mark == DONE || !node->blocked) return g->n;
+    if (node->mark == DONE || !r->record) return g->n;
     node->mark = ON_PATH;
     for (uint32_t k = 0; k < r->record->ncomms; k++) {
         node->next_in = &r->record->comms[k];
         if (!blocks(g, r, node->next_in) || !is_followed(g, i, node->next_in)) continue;
         for (node->next = 0; node->next < g->n; node->next++) {
-            if (edge_to(g->cause->job, r, node->next_in, &g->ranks[node->next]) != EDGE_ABSENT)
-                continue;
+            if (graph_edge(g, i, node->next_in, node->next) != EDGE_ABSENT) continue;
             const size_t found = find_cycle(g, node->next);
             if (found < g->n) return found;
         }
@@ -315,19 +391,19 @@ static void explain_cycle(const wait_graph *g, size_t on_cycle)
         const bool is_handshake = HK_FLIGHT_IS_HANDSHAKE(g->nodes[i].next_in->call.signature.tag);
         cause_blame(c, differs_in_tags(g, i) && !is_handshake ? FOUND_TAGS : FOUND_CYCLE,
                     &g->ranks[i]);
+        if (g->nodes[i].next_in->side) c->job->ranks[i].thread = g->nodes[i].next_in->waiter;
         if (c->number >= CAUSE_HOPS) continue;
         c->calls[c->number] = g->nodes[i].next_in->call;
         c->ranks[c->number + 1] = g->ranks[g->nodes[i].next].rank;
     }
 }
 
-bool cause_from_waits(cause *c, uint64_t least_ns, bool timed_out)
+static bool search(cause *c, uint64_t least_ns, bool timed_out, bool from_side_waits)
 {
-    wait_graph g = {c, c->job->ranks, c->job->n, least_ns, timed_out, NULL};
+    wait_graph g = {c, c->job->ranks, c->job->n, least_ns, timed_out, from_side_waits, NULL};
     g.nodes = tool_alloc(g.n * sizeof *g.nodes);
     for (size_t i = 0; i < g.n; i++)
-        for (uint32_t k = 0; g.ranks[i].record && k < g.ranks[i].record->ncomms; k++)
-            g.nodes[i].blocked |= blocks(&g, &g.ranks[i], &g.ranks[i].record->comms[k]);
+        g.nodes[i].blocked = is_blocked(&g, &g.ranks[i], 0);
     follow_edges(&g);
     explain_verdict(&g);
     for (size_t i = 0; !c->finding && i < g.n; i++) {
@@ -336,4 +412,9 @@ bool cause_from_waits(cause *c, uint64_t least_ns, bool timed_out)
     }
     free(g.nodes);
     return c->finding;
+}
+
+bool cause_from_waits(cause *c, uint64_t least_ns, bool timed_out)
+{
+    return search(c, least_ns, timed_out, false) || search(c, least_ns, timed_out, true);
 }

@@ -27,6 +27,12 @@ const hk_flight_comm *flight_rank_comm(const flight_rank *r, uint32_t id)
     return NULL;
 }
 
+bool flight_same_host(const flight_rank *a, const flight_rank *b)
+{
+    return a->record && b->record ? a->record->header.machine == b->record->header.machine
+                                  : strcmp(a->host, b->host) == 0;
+}
+
 static bool is_better(const hk_flight *a, const hk_flight *b)
 {
     const bool is_original = !a->header.copied_unix_ns;
@@ -44,7 +50,7 @@ flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path
     }
     hk_tool_flight_free(r->record);
     if (path) free(r->path);
-    *r = (flight_rank){h->token, h->rank, h->pid, "", record->state, record, r->path, 0};
+    *r = (flight_rank){h->token, h->rank, h->pid, "", record->state, record, r->path, 0, 0};
     if (path) r->path = strdup(path);
     memcpy(r->host, h->host, sizeof r->host);
     return r;
@@ -86,14 +92,46 @@ static int query_preference(const flight_rank *r)
     return (int)r->record->header.ranks * 2 + r->record->same_machine + 1;
 }
 
+/* Returns whether the rank has a communicator of which the job lacks a record. */
+static bool knows_more(const flight_job *job, const flight_rank *r)
+{
+    for (uint32_t k = 0; k < r->record->ncomms; k++) {
+        const hk_flight_comm *comm = &r->record->comms[k];
+        if (!comm->status.open || flight_is_creation(&comm->call.signature)) continue;
+        uint32_t known = 0;
+        for (size_t i = 0; i < job->n; i++)
+            known += flight_rank_comm(&job->ranks[i], flight_comm_id(comm)) != NULL;
+        if (known < comm->status.ranks) return true;
+    }
+    return false;
+}
+
+static bool has_heard_of_all(const flight_job *job)
+{
+    size_t known = 0;
+    for (size_t i = 0; i < job->n; i++)
+        known += job->ranks[i].state != HK_FLIGHT_UNKNOWN;
+    return known >= job->size;
+}
+
+/* Without a communicator of the whole job, each rank knows other peers. */
 void flight_job_query(flight_job *job, uint32_t calls, uint64_t timeout_us)
 {
-    const flight_rank *best = job->ranks;
-    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-        if (query_preference(r) > query_preference(best)) best = r;
-    job_query query = {job, tool_now_ns()};
-    if (query_preference(best))
-        hk_tool_flight_query(best->path, calls, timeout_us, take_reply, &query);
+    size_t best = 0;
+    const size_t n = job->n;
+    for (size_t i = 0; i < n; i++)
+        if (query_preference(&job->ranks[i]) > query_preference(&job->ranks[best])) best = i;
+    const hk_flight_header *h = query_preference(&job->ranks[best])
+                                    ? &job->ranks[best].record->header
+                                    : NULL;
+    const size_t turns = !h ? 0 : h->job == h->startup_key ? n : 1;
+    for (size_t turn = 0; turn < turns; turn++) {
+        const flight_rank *r = &job->ranks[(best + turn) % n];
+        if (turn && (has_heard_of_all(job) || !query_preference(r) || !knows_more(job, r)))
+            continue;
+        job_query query = {job, tool_now_ns()};
+        hk_tool_flight_query(r->path, calls, timeout_us, take_reply, &query);
+    }
     flight_job_complete(job);
 }
 
@@ -233,11 +271,16 @@ uint64_t flight_starting_ns(const hk_flight *f)
     return ns && f->now_ns > ns ? f->now_ns - ns : 0;
 }
 
+static uint64_t last_seen_unix_ns(const hk_flight *f)
+{
+    const hk_flight_header *h = &f->header;
+    return h->created_unix_ns + (MAX(f->now_ns, f->context.monitored_ns) - h->created_ns);
+}
+
 bool flight_overlap(const hk_flight *a, const hk_flight *b)
 {
-    const hk_flight_header *x = &a->header, *y = &b->header;
-    return x->created_unix_ns <= y->created_unix_ns + (b->now_ns - y->created_ns) + STAGE_NS &&
-           y->created_unix_ns <= x->created_unix_ns + (a->now_ns - x->created_ns) + STAGE_NS;
+    return a->header.created_unix_ns <= last_seen_unix_ns(b) + STAGE_NS &&
+           b->header.created_unix_ns <= last_seen_unix_ns(a) + STAGE_NS;
 }
 
 /* Under a framework, only its store has a port that the user has chosen. */
@@ -255,17 +298,27 @@ bool flight_ports_differ(const hk_flight *a, const hk_flight *b)
     return x && y && strcmp(x, y) != 0 && a->header.startup_key != b->header.startup_key;
 }
 
+/* Returns whether its communicators are all smaller than its job. */
+static bool has_only_subgroups(const hk_flight *f)
+{
+    return f->ncomms && f->header.job == f->header.startup_key;
+}
+
 static bool are_peers(const hk_flight *a, const hk_flight *b)
 {
     const hk_flight_header *x = &a->header, *y = &b->header;
-    if (x->job == y->job) return true;
+    if (x->job == y->job && !has_only_subgroups(a)) return true;
     for (uint32_t i = 0; i < a->ncomms; i++)
         for (uint32_t k = 0; k < b->ncomms; k++)
-            if (a->comms[i].status.uid == b->comms[k].status.uid) return true;
+            if (a->comms[i].status.uid == b->comms[k].status.uid &&
+                !flight_is_creation(&a->comms[i].call.signature))
+                return true;
     /* Other runs may start with the same key, but not at the same time. */
     const bool are_held_up = flight_starting_ns(a) >= CAUSE_HANG_NS &&
                              flight_starting_ns(b) >= CAUSE_HANG_NS;
-    const bool may_be_peers = x->rank != y->rank || (are_held_up && strcmp(x->host, y->host) != 0);
+    const bool may_be_peers = x->rank != y->rank ||
+                              (are_held_up &&
+                               (x->machine != y->machine || strcmp(x->host, y->host) != 0));
     return x->startup_key && x->startup_key == y->startup_key && may_be_peers &&
            (!a->ncomms || !b->ncomms) && flight_overlap(a, b);
 }
@@ -311,21 +364,31 @@ static void take_job(flight_job *job, flight_job *all)
     if (job->n) flight_job_complete(job);
 }
 
-/* Returns whether two jobs look like parts of one, whose ranks were given different ports. */
+/* Other runs may have the same key: at another time, or at the loopback address of a container. */
+static bool share_default_group(const hk_flight *a, const hk_flight *b)
+{
+    const hk_flight_header *x = &a->header, *y = &b->header;
+    return (has_only_subgroups(a) || has_only_subgroups(b)) && x->startup_key == y->startup_key &&
+           (x->local_ranks < x->ranks || x->machine == y->machine);
+}
+
+/* Returns whether two jobs look like parts of one. Its ranks were given different ports, or only
+ * the default group of another backend connects them. */
 static bool are_parts(const flight_job *a, const flight_job *b)
 {
     const hk_flight_header *x = a->header, *y = b->header;
-    if (x->ranks != y->ranks || strcmp(x->program, y->program) != 0 ||
-        strcmp(x->name, y->name) != 0)
-        return false;
-    bool differ = false;
+    if (x->ranks != y->ranks || strcmp(x->name, y->name) != 0) return false;
+    const bool is_one_program = strcmp(x->program, y->program) == 0;
+    bool are_related = false;
     for (const flight_rank *r = a->ranks; r < a->ranks + a->n; r++)
         for (const flight_rank *s = b->ranks; s < b->ranks + b->n; s++) {
+            if (!r->record || !s->record) continue;
             if (r->rank == s->rank) return false;
-            differ |= flight_ports_differ(r->record, s->record) &&
-                      flight_overlap(r->record, s->record);
+            are_related |= (share_default_group(r->record, s->record) ||
+                            (is_one_program && flight_ports_differ(r->record, s->record))) &&
+                           flight_overlap(r->record, s->record);
         }
-    return differ;
+    return are_related;
 }
 
 /* Moves the ranks of `part` to an earlier job, if they belong there. */
@@ -333,8 +396,11 @@ static void merge_part(flight_jobs *jobs, flight_job *part)
 {
     for (flight_job *job = jobs->at; part->n && job < jobs->at + jobs->n; job++) {
         if (!are_parts(job, part)) continue;
-        while (part->n)
-            *flight_job_append(job) = part->ranks[--part->n];
+        while (part->n) {
+            const flight_rank r = part->ranks[--part->n];
+            flight_rank *named = flight_job_find(job, r.token);
+            if (!named || r.record) *(named ? named : flight_job_append(job)) = r;
+        }
         flight_job_complete(job);
     }
 }
@@ -347,9 +413,31 @@ static bool has_ended_cleanly(const flight_job *job)
     return !job->has_processes;
 }
 
+static bool is_child(const flight_rank *r, const flight_rank *parent)
+{
+    return r->record && parent->record && r->record->history.parent_pid == parent->pid &&
+           r->record->header.pid_namespace == parent->record->header.pid_namespace &&
+           r->record->header.created_ns > parent->record->header.created_ns &&
+           flight_overlap(r->record, parent->record);
+}
+
+/* A process that starts several ranks is their launcher, even if it has a record. */
+static bool is_helper_of(const flight_job *helper, const flight_job *job)
+{
+    size_t most = 0;
+    for (const flight_rank *parent = job->ranks; parent < job->ranks + job->n; parent++) {
+        size_t children = 0;
+        for (const flight_rank *r = helper->ranks; r < helper->ranks + helper->n; r++)
+            children += is_child(r, parent);
+        most = MAX(most, children);
+    }
+    return most == 1 && helper != job && helper->size <= job->size;
+}
+
 static int running_and_newest_first(const void *a, const void *b)
 {
     const flight_job *x = a, *y = b;
+    if (x->is_helper != y->is_helper) return COMPARE(x->is_helper, y->is_helper);
     if (x->running != y->running) return COMPARE(y->running, x->running);
     if (x->has_processes != y->has_processes) return COMPARE(y->has_processes, x->has_processes);
     if (!x->running) return COMPARE(y->updated_unix_ns, x->updated_unix_ns);
@@ -375,6 +463,9 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
         else
             flight_job_free(&job);
     }
+    for (flight_job *helper = jobs->at; helper < jobs->at + jobs->n; helper++)
+        for (const flight_job *job = jobs->at; job < jobs->at + jobs->n; job++)
+            helper->is_helper |= is_helper_of(helper, job);
     qsort(jobs->at, jobs->n, sizeof *jobs->at, running_and_newest_first);
     free(loader.all.ranks);
 }

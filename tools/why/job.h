@@ -20,6 +20,7 @@ typedef struct flight_rank {
     hk_flight *record; /* NULL: it is known only from other ranks */
     char *path;        /* of its file; may be NULL */
     uint64_t reply_ns; /* that a query took to fetch the record: others may be so much older */
+    uint32_t thread;   /* that the analysis is about; 0: its worker */
 } flight_rank;
 
 typedef struct flight_job {
@@ -31,10 +32,11 @@ typedef struct flight_job {
     uint64_t updated_unix_ns;       /* its last recorded activity */
     bool running;
     bool has_processes; /* it is running, or some rank has outlived its communicators */
+    bool is_helper;     /* each rank is the child of another job's rank, as under async_save */
 } flight_job;
 
 typedef struct flight_jobs {
-    flight_job *at; /* the running ones first, and then the latest to end */
+    flight_job *at; /* the running ones, then the latest to end, and last the helpers */
     size_t n;
     size_t unreadable;  /* files */
     char problem[1024]; /* with the first of them */
@@ -61,6 +63,9 @@ flight_rank *flight_job_find(const flight_job *, uint64_t token);
 /* Returns the rank's entry of a communicator, or NULL. `id` is the upper half of its uid. */
 const hk_flight_comm *flight_rank_comm(const flight_rank *, uint32_t id);
 
+/* Hosts are told apart by name only if a record is missing. */
+bool flight_same_host(const flight_rank *, const flight_rank *);
+
 /* Returns how long the process has been in a stage of its start-up, or 0. */
 uint64_t flight_starting_ns(const hk_flight *);
 /* Returns whether the two processes have run at the same time. */
@@ -71,6 +76,11 @@ bool flight_ports_differ(const hk_flight *, const hk_flight *);
 static inline uint32_t flight_comm_id(const hk_flight_comm *comm)
 {
     return (uint32_t)(comm->status.uid >> 32);
+}
+
+static inline bool flight_is_creation(const hk_flight_signature *call)
+{
+    return call->algorithm >= HK_FLIGHT_STORE_GROUP;
 }
 
 /* Converts a time of a record. That of a copy is by the clock of the host that saved it. */

@@ -69,12 +69,17 @@ rank_place lines_place(const flight_job *job, const flight_rank *r)
     const hk_flight_site *refused = refused_site(r);
     if (refused)
         return (rank_place){refused->line, "", stack_of_site(r->record, refused), .is_call = true};
-    const hk_flight_sample *s = &r->record->history.samples[r->record->sample];
+    const hk_flight_sample *s = flight_rank_sample(r);
     const hk_flight_comm *wait = flight_rank_wait(r);
     const hk_flight_call *last = flight_rank_last_call(r),
                          *call = mismatched_call(r, &(hk_flight_call){0});
     const uint64_t later = last ? r->record->ncalls - 1 - (uint64_t)(last - r->record->calls) : 0;
-    const bool is_current = *s->line && s->calls >= r->record->header.now.calls - later;
+    const hk_flight_context *context = &r->record->context;
+    /* Other threads may have made calls since the monitor thread's last turn. */
+    const bool is_fresh = context->threads.worker && context->monitored_ns &&
+                          s->last_ns + HK_FLIGHT_MONITOR_NS >= context->monitored_ns;
+    const bool is_current = *s->line &&
+                            (is_fresh || s->calls >= r->record->header.now.calls - later);
     if (!call && wait && wait->awaited) call = &wait->call;
     if (!call && !is_current && last && last->status != HK_OK) call = last;
     const hk_flight_site *site = call || last ? hk_tool_flight_site(r->record, call ? call : last)

@@ -65,7 +65,7 @@ static size_t count_hosts(const flight_job *job)
     size_t hosts = 0;
     for (size_t i = 0; i < job->n; i++) {
         size_t k = i;
-        while (k > 0 && strcmp(job->ranks[k - 1].host, job->ranks[i].host) != 0)
+        while (k > 0 && !flight_same_host(&job->ranks[k - 1], &job->ranks[i]))
             k--;
         hosts += k == 0 && job->ranks[i].pid;
     }

@@ -134,6 +134,7 @@ static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 {
     const flight_job *job = &jobs->at[i];
     if (given.job) return flight_job_matches(job, given.job);
+    if (job->is_helper && !given.list) return !found_cause && job->running && jobs->at->running;
     if (given.list || job->has_processes || i == 0) return true;
     if (!jobs->at[i - 1].has_processes) return false;
     if (!jobs->at->running && job->updated_unix_ns > jobs->at->updated_unix_ns) return true;
@@ -203,25 +204,33 @@ static int run(int argc, char **argv)
     static cause *causes;
     causes = tool_alloc(jobs.n * sizeof *causes);
     cause *c;
-    size_t n = 0;
+    size_t n = 0, omitted = 0;
     bool found_cause = false;
     for (size_t i = 0; i < jobs.n; i++) {
-        if (!is_selected(&jobs, i, found_cause)) continue;
+        if (!is_selected(&jobs, i, found_cause)) {
+            omitted += !jobs.at[i].is_helper;
+            continue;
+        }
         flight_job_query(&jobs.at[i], HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
         cause_find(&causes[n], &jobs.at[i]);
         if (!given.list) loader_workers_advise(&causes[n]);
-        found_cause |= causes[n++].kind != CAUSE_NONE;
+        found_cause |= causes[n].kind != CAUSE_NONE;
+        if (jobs.at[i].is_helper && causes[n].kind == CAUSE_NONE && !given.list && !given.job)
+            cause_free(&causes[n]);
+        else
+            n++;
     }
     if (!n) fail_without_job(&jobs);
     if (given.json) fputs("{\"jobs\": [", stdout);
     size_t printed = 0;
     for (int order = 0; order < ORDERS; order++)
         for (c = causes; c < causes + n; c++)
-            if (order_of(c, causes, n) == order) print_cause(c, order, !printed++, n, jobs.n);
+            if (order_of(c, causes, n) == order)
+                print_cause(c, order, !printed++, n, given.job ? jobs.n : n + omitted);
     if (given.json) puts("]}");
-    if (!given.json && !given.job && n < jobs.n)
-        printf("\n`hocket why --list` shows %zu more job%s.\n", jobs.n - n,
-               jobs.n - n == 1 ? " that has ended" : "s that have ended");
+    if (!given.json && !given.job && omitted)
+        printf("\n`hocket why --list` shows %zu more job%s.\n", omitted,
+               omitted == 1 ? " that has ended" : "s that have ended");
     fflush(stdout);
     if (jobs.unreadable)
         fprintf(stderr, "hocket why: ignored %zu unreadable file%s: %s\n", jobs.unreadable,
