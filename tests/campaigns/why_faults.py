@@ -66,6 +66,10 @@ TARGETS = {
 QUEUE = [Line("all_reduce", size=1, mode=script.NONBLOCKING)] * 1100 + [Line("wait")]
 # How long a launcher lets the other ranks run after the first has failed.
 GRACE_S = {"mp.spawn": 0.0, "torchrun": 0.1, "hocket run": 1.0}
+# foreign: the default group is the real Gloo's, as if it were NCCL's. stores: the other groups
+# come from stores, too.
+LAYOUTS = ["derived", "derived", "foreign", "stores"]
+LISTENERS = ["", "", "", "recv", "broadcast", "barrier"]
 BY_DRIVER = ("killed_running", "stopped_running", *VARIANTS["unreachable"])
 
 
@@ -81,6 +85,8 @@ class Fault:
     ending: str
     launcher: str  # whose timing the driver imitates
     backend: str
+    groups: str = "derived"  # see LAYOUTS
+    listener: str = ""  # the call in which a thread of each rank but 0 waits for commands
     victim: int = 0
     asked_on: int = 0
     local_only: bool = False  # `why` does not get the other host's folder
@@ -111,7 +117,7 @@ class Fault:
         return (
             f"{self.cause} ({self.variant}) of rank {self.victim} of {len(self.hosts)}, "
             f"{self.program}, {where}{' alone' * self.local_only}, {self.ending}, {self.detail}, "
-            f"{self.launcher}, {self.backend}"
+            f"{self.launcher}, {self.backend}, {self.groups} groups, {self.listener or 'no'} listener"
         )
 
 
@@ -308,4 +314,9 @@ def draw(seed: int, number: int) -> Fault:
     if ranks == 2 and cause == "missing_call":  # rule 1
         fault.accepted[cause] = {0, 1}
     _choose_observer(rng, fault)
+    if fault.program != "c" and fault.variant != "before_init":
+        fault.groups = rng.choice(LAYOUTS)
+        has_exit = fault.ending == "failure" or fault.variant == "in_teardown"
+        if not has_exit and cause not in ("died", "missing_call"):
+            fault.listener = rng.choice(LISTENERS)
     return fault

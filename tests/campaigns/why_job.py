@@ -89,7 +89,8 @@ class Job(job.Job):
         import why_torch
 
         store = "env://" if fault.two_hosts else f"file://{self.folder}/store"
-        why_torch.main(fault.scripts[rank], position, store, fault.backend)
+        os.environ["GLOO_SOCKET_IFNAME"] = "eth0" if fault.two_hosts else "lo"
+        why_torch.main(fault, position, store)
 
     def positions(self) -> list[int]:
         files = (self.folder / f"position{rank}" for rank in range(len(self.fault.hosts)))

@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import ctypes
 import os
 import signal
 import struct
 import sys
+import threading
 import time
 import traceback
 from datetime import timedelta
@@ -20,10 +22,11 @@ import torch
 import torch._dynamo  # DDP would import it in every rank
 import torch.distributed as dist
 import why_script as script
+from why_faults import Fault
 from why_script import Line
 
 from hocket import _uncaught
-from hocket.torch import replace
+from hocket.torch import create_group, original, replace
 from hocket.torch.extension import _build
 
 DTYPES = [torch.float32, torch.int32, torch.float64, torch.int64]
@@ -50,8 +53,10 @@ def start(line: Line, group: Any) -> Any:
         send = dist.send if blocking else dist.isend
         return send(one, group=group, group_dst=line.peer, tag=line.tag)
     if line.name == "recv":
-        recv = dist.recv if blocking else dist.irecv
-        return recv(one, group=group, group_src=line.peer, tag=line.tag)
+        if blocking and group in dist.distributed_c10d._world.pg_map:  # it needs global ranks
+            return dist.recv(one, group=group, group_src=line.peer, tag=line.tag)
+        work = dist.irecv(one, group=group, group_src=line.peer, tag=line.tag)
+        return work.wait() if blocking and work else work
     each, op = one.repeat(group.size()), REDUCTIONS[line.reduction]
     options = {"group": group, "async_op": not blocking}
     if line.name == "all_reduce":
@@ -76,17 +81,39 @@ def at_line(function: Any, number: int) -> Any:
     return FunctionType(function.__code__.replace(co_filename=f"line{number}.py"), globals())
 
 
+def listen(call: str, group: Any) -> None:
+    with contextlib.suppress(RuntimeError):
+        start(Line(call, size=1), group)
+
+
 class Rank:
-    def __init__(self, lines: list[Line], position: Path) -> None:
-        self.lines, self.position = lines, os.open(position, os.O_WRONLY)
-        self.groups = {script.WORLD: dist.group.WORLD}
+    def __init__(self, fault: Fault, position: Path) -> None:
+        self.fault, self.position = fault, os.open(position, os.O_WRONLY)
+        self.lines = lines = fault.scripts[dist.get_rank()]
+        everyone = list(range(dist.get_world_size()))
+        world = dist.group.WORLD if fault.groups == "derived" else self.new_group("world", everyone)
+        self.groups = {script.WORLD: world}
+        self.commands = self.new_group("commands", everyone) if fault.listener else None
         self.works: dict[int, list[Any]] = {script.NONBLOCKING: [], script.BACKGROUND: []}
         self.lingers = False
         self.deferred: list[int] = []
         if any(line.name == "ddp" for line in lines):
             layers = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(4)))
             layers[1].weight.register_hook(lambda _: self.run_deferred())
-            self.model = torch.nn.parallel.DistributedDataParallel(layers, bucket_cap_mb=0.01)
+            self.model = torch.nn.parallel.DistributedDataParallel(
+                layers, process_group=world, bucket_cap_mb=0.01
+            )
+        if fault.listener and dist.get_rank():
+            arguments = fault.listener, self.commands
+            threading.Thread(target=listen, args=arguments, daemon=True).start()
+
+    def new_group(self, name: str, ranks: list[int]) -> Any:
+        if self.fault.groups != "stores" or name == "world":
+            return dist.new_group(ranks, backend=self.fault.backend)
+        if dist.get_rank() not in ranks:
+            return None
+        store = dist.PrefixStore(name, dist.distributed_c10d._get_default_store())
+        return create_group(store, ranks.index(dist.get_rank()), len(ranks))
 
     def run_deferred(self) -> None:
         while self.deferred:
@@ -118,7 +145,7 @@ class Rank:
                 group.set_timeout(timedelta(milliseconds=line.size))
         elif line.name == "group":
             ranks = [r for r in range(dist.get_world_size()) if line.size >> r & 1]
-            group = dist.new_group(ranks)
+            group = self.new_group(str(line.comm), ranks)
             if dist.get_rank() in ranks:
                 self.groups[line.comm] = group
         elif line.name == "wait":
@@ -150,15 +177,18 @@ class Rank:
             signal.pause()
 
 
-def main(lines: list[Line], position: Path, store: str, backend: str) -> NoReturn:
+def main(fault: Fault, position: Path, store: str) -> NoReturn:
     """Ends as the interpreter would end a program, but without unwinding the parent's frames."""
     code = 0
     try:
         rank, size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
-        if backend == "gloo":
+        if fault.backend == "gloo":
             replace("gloo")
-        dist.init_process_group(backend, store, rank=rank, world_size=size)
-        Rank(lines, position).run()
+        is_foreign = fault.groups != "derived"
+        with original() if is_foreign else contextlib.nullcontext():
+            backend = "gloo" if is_foreign else fault.backend
+            dist.init_process_group(backend, store, rank=rank, world_size=size)
+        Rank(fault, position).run()
         dist.destroy_process_group()
     except SystemExit:
         code = 1
