@@ -60,7 +60,7 @@ static void vote(hki_recorder *r, int weight)
     const bool is_main = self.caller.id == main_id(r);
     c->main_works |= is_main && weight == COMPUTES;
     if (self.caller.id == c->worker.id)
-        c->lead = hki_min(c->lead + weight, MAX_LEAD);
+        c->lead = c->lead + weight < MAX_LEAD ? c->lead + weight : MAX_LEAD;
     else if (weight && (is_main || (!c->main_works && (c->lead -= weight) < 0)))
         set_worker(r, self.caller);
     else if (weight || !c->other.id)
@@ -114,7 +114,8 @@ void hki_callers_add_call(hki_recorder *r, hk_flight_comm *comm, uint64_t runtim
     }
     self.caller.runtime_id = runtime_id;
     weigh_last_call(r);
-    self.comm = comm;
+    /* An entry outside the record ends with its communicator. */
+    self.comm = (uintptr_t)comm - (uintptr_t)r->record < sizeof *r->record ? comm : NULL;
     self.number = r->record->header.now.calls;
     if (!comm->caller) comm->caller = id;
     if (id == c->worker.id) c->worker_calls = self.number + 1;

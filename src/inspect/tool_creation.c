@@ -72,7 +72,7 @@ static void record_timeout(hk_flight_header *h, const hk_flight_comm *entry, con
     *f = (hk_flight_failure){.comm = entry->call.comm,
                              .at_ns = entry->checked_ns,
                              .calls = h->now.calls,
-                             .reporter = {h->token, h->rank, h->pid, HK_FLIGHT_RUNNING},
+                             .reporter = {h->token, h->rank, h->pid, HK_FLIGHT_RUNNING, ""},
                              .seq = entry->call.seq,
                              .call = entry->call.signature};
     hki_put_text((uint8_t *)f->text, text, sizeof f->text);

@@ -117,7 +117,8 @@ class Fault:
         return (
             f"{self.cause} ({self.variant}) of rank {self.victim} of {len(self.hosts)}, "
             f"{self.program}, {where}{' alone' * self.local_only}, {self.ending}, {self.detail}, "
-            f"{self.launcher}, {self.backend}, {self.groups} groups, {self.listener or 'no'} listener"
+            f"{self.launcher}, {self.backend}, {self.groups} groups, "
+            f"{self.listener or 'no'} listener"
         )
 
 

@@ -188,7 +188,10 @@ def main(fault: Fault, position: Path, store: str) -> NoReturn:
         with original() if is_foreign else contextlib.nullcontext():
             backend = "gloo" if is_foreign else fault.backend
             dist.init_process_group(backend, store, rank=rank, world_size=size)
-        Rank(fault, position).run()
+        if fault.groups == "stores":  # torch's log of an error raises for a group that it lacks
+            dist.c10d_logger._get_msg_dict = lambda *_, **__: {}
+        program = Rank(fault, position)  # a group from a store ends with its last reference
+        program.run()
         dist.destroy_process_group()
     except SystemExit:
         code = 1

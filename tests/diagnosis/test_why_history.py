@@ -158,9 +158,9 @@ def send():
     while not os.access("send", os.F_OK): time.sleep(0.001)
     signal.pthread_kill(threading.main_thread().ident, signal.SIGTERM)
 sys.setswitchinterval(1000)
-threading.Thread(target=send, daemon=True).start()
+if os.environ["HOCKET_RANK"] == "0": threading.Thread(target=send, daemon=True).start()
 """
-STOPPED = """signal.signal(signal.SIGTERM, lambda *_: os.mkdir("stop")); comm.rank or __import__("sender")
+STOPPED = """signal.signal(signal.SIGTERM, lambda *_: os.mkdir("stop")); import sender
 while comm.rank and not os.access("stop", os.F_OK): time.sleep(0.001)
 comm.barrier()
 """

@@ -70,9 +70,10 @@ static const char doc[] =
     "  hocket top\n"
     "  hocket top --prometheus > hocket.prom";
 
-static bool is_selected(const flight_job *job)
+static bool is_selected(const flight_jobs *jobs, const flight_job *job)
 {
-    return job->running && (given.job ? flight_job_matches(job, given.job) : !job->is_helper);
+    const bool is_hidden = job->is_helper && jobs->at->running;
+    return job->running && (given.job ? flight_job_matches(job, given.job) : !is_hidden);
 }
 
 static void take_snapshot(top_snapshot *s)
@@ -82,7 +83,7 @@ static void take_snapshot(top_snapshot *s)
     s->causes = tool_alloc(s->jobs.n * sizeof *s->causes);
     s->n = 0;
     for (flight_job *job = s->jobs.at; job < s->jobs.at + s->jobs.n; job++) {
-        if (!is_selected(job)) continue;
+        if (!is_selected(&s->jobs, job)) continue;
         const uint64_t now_us = tool_now_ns() / 1000;
         const uint64_t left_us = deadline_us > now_us ? deadline_us - now_us : 0;
         flight_job_query(job, QUERIED_CALLS, left_us > LEAST_QUERY_US ? left_us : LEAST_QUERY_US);

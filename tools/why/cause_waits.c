@@ -82,6 +82,16 @@ static bool misses_lower_rank(const flight_job *job, const hk_flight_comm *wait)
     return false;
 }
 
+/* A group from a store is known only by a count, which differs on a rank that has joined later. */
+static bool creates_similar(const flight_rank *r, const hk_flight_comm *wait)
+{
+    for (const hk_flight_comm *c = r->record->comms; c < r->record->comms + r->record->ncomms; c++)
+        if (c->call.signature.algorithm == HK_FLIGHT_STORE_GROUP && flight_waited_ns(r, c) &&
+            c->status.ranks == wait->status.ranks)
+            return wait->call.signature.algorithm == HK_FLIGHT_STORE_GROUP;
+    return false;
+}
+
 static wait_edge edge_to(const flight_job *job, const flight_rank *from, const hk_flight_comm *wait,
                          const flight_rank *to)
 {
@@ -90,7 +100,8 @@ static wait_edge edge_to(const flight_job *job, const flight_rank *from, const h
     const bool named = wait->peer.token == to->token;
     if (flight_is_creation(&wait->call.signature)) {
         if (from == to || !flight_is_member(wait, to->rank)) return EDGE_NONE;
-        return !to->record || (theirs && theirs->entered) ? EDGE_TRANSFER : EDGE_ABSENT;
+        const bool is_there = !to->record || (theirs ? theirs->entered : creates_similar(to, wait));
+        return is_there ? EDGE_TRANSFER : EDGE_ABSENT;
     }
     if (!op.collective) {
         if (!named && (!theirs || from == to || !receives_from_any(wait))) return EDGE_NONE;

@@ -106,12 +106,24 @@ static bool knows_more(const flight_job *job, const flight_rank *r)
     return false;
 }
 
+/* Returns whether its communicators are all smaller than its job. */
+static bool has_only_subgroups(const hk_flight *f)
+{
+    return f->ncomms && f->header.job == f->header.startup_key;
+}
+
 static bool has_heard_of_all(const flight_job *job)
 {
     size_t known = 0;
     for (size_t i = 0; i < job->n; i++)
         known += job->ranks[i].state != HK_FLIGHT_UNKNOWN;
     return known >= job->size;
+}
+
+static void query_through(flight_job *job, size_t i, uint32_t calls, uint64_t timeout_us)
+{
+    job_query query = {job, tool_now_ns()};
+    hk_tool_flight_query(job->ranks[i].path, calls, timeout_us, take_reply, &query);
 }
 
 /* Without a communicator of the whole job, each rank knows other peers. */
@@ -121,17 +133,12 @@ void flight_job_query(flight_job *job, uint32_t calls, uint64_t timeout_us)
     const size_t n = job->n;
     for (size_t i = 0; i < n; i++)
         if (query_preference(&job->ranks[i]) > query_preference(&job->ranks[best])) best = i;
-    const hk_flight_header *h = query_preference(&job->ranks[best])
-                                    ? &job->ranks[best].record->header
-                                    : NULL;
-    const size_t turns = !h ? 0 : h->job == h->startup_key ? n : 1;
-    for (size_t turn = 0; turn < turns; turn++) {
-        const flight_rank *r = &job->ranks[(best + turn) % n];
-        if (turn && (has_heard_of_all(job) || !query_preference(r) || !knows_more(job, r)))
-            continue;
-        job_query query = {job, tool_now_ns()};
-        hk_tool_flight_query(r->path, calls, timeout_us, take_reply, &query);
-    }
+    const bool can_ask = query_preference(&job->ranks[best]);
+    const bool asks_others = can_ask && has_only_subgroups(job->ranks[best].record);
+    if (can_ask) query_through(job, best, calls, timeout_us);
+    for (size_t i = 0; asks_others && i < n && !has_heard_of_all(job); i++)
+        if (i != best && query_preference(&job->ranks[i]) && knows_more(job, &job->ranks[i]))
+            query_through(job, i, calls, timeout_us);
     flight_job_complete(job);
 }
 
@@ -296,12 +303,6 @@ bool flight_ports_differ(const hk_flight *a, const hk_flight *b)
 {
     const char *x = master_port(a), *y = master_port(b);
     return x && y && strcmp(x, y) != 0 && a->header.startup_key != b->header.startup_key;
-}
-
-/* Returns whether its communicators are all smaller than its job. */
-static bool has_only_subgroups(const hk_flight *f)
-{
-    return f->ncomms && f->header.job == f->header.startup_key;
 }
 
 static bool are_peers(const hk_flight *a, const hk_flight *b)

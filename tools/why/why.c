@@ -134,7 +134,8 @@ static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 {
     const flight_job *job = &jobs->at[i];
     if (given.job) return flight_job_matches(job, given.job);
-    if (job->is_helper && !given.list) return !found_cause && job->running && jobs->at->running;
+    if (job->is_helper && !given.list)
+        return !found_cause && job->running && jobs->at->has_processes;
     if (given.list || job->has_processes || i == 0) return true;
     if (!jobs->at[i - 1].has_processes) return false;
     if (!jobs->at->running && job->updated_unix_ns > jobs->at->updated_unix_ns) return true;

@@ -10,7 +10,7 @@ import torch.distributed as dist
 from .._errors import BootFailed
 from . import _patches
 from .backend import _gpu, _lifetime, _reconfigure
-from .backend._connect import _parent, connect
+from .backend._connect import Connected, _parent, connect
 from .backend._group import Group, Joined
 from .backend.fallback import _python_group
 from .base import _startup
@@ -28,7 +28,8 @@ def is_idle_nccl(backend: str) -> bool:
 def connect_recorded(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     """Connects a group other than the default one."""
     members = list(o.global_ranks_in_group)
-    if pg_options is None and _parent(members) is not None:
+    is_derived = pg_options is None and _parent(members) is not None
+    if is_derived or isinstance(pg_options, Connected):
         return connect(o, pg_options, behavior)  # its calls are recorded like any others
     try:
         with _startup.creating(o):

@@ -195,7 +195,8 @@ def test_a_cycle_beside_listeners(ranks):
 
     start(ranks, work)
     job.wait_until(
-        lambda: ranks.ask("why"), lambda a: a and (a["cause"], a["culprits"]) == ("wait_cycle", [1, 2])
+        lambda: ranks.ask("why"),
+        lambda a: a and (a["cause"], a["culprits"]) == ("wait_cycle", [1, 2]),
     )
 
 
