@@ -19,8 +19,8 @@ typedef struct wait_node {
     bool blocked, reached;   /* its worker */
     uint32_t reached_thread; /* another one; 0: none */
     uint32_t thread;         /* to which `verdict` applies */
-    cause_finding verdict; /* if the edges end here */
-    size_t waiters;        /* ranks with an EDGE_ABSENT to it */
+    cause_finding verdict;   /* if the edges end here */
+    size_t waiters;          /* ranks with an EDGE_ABSENT to it */
     enum { NEW, ON_PATH, DONE } mark;
     size_t next;                   /* on the path of the search for a cycle */
     const hk_flight_comm *next_in; /* the wait that leads there */
