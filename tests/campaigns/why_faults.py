@@ -317,7 +317,5 @@ def draw(seed: int, number: int) -> Fault:
     _choose_observer(rng, fault)
     if fault.program != "c" and fault.variant != "before_init":
         fault.groups = rng.choice(LAYOUTS)
-        has_exit = fault.ending == "failure" or fault.variant == "in_teardown"
-        if not has_exit and cause not in ("died", "missing_call"):
-            fault.listener = rng.choice(LISTENERS)
+        fault.listener = rng.choice(LISTENERS)
     return fault
