@@ -41,7 +41,8 @@ stage(release packages "${all} make wheel")
 stage(release aarch64 "make aarch64")
 stage(release check "make check-full CTEST_FLAGS='-E run_python -I {},,3'" 3)
 stage(release python "${all} tests/run_python.sh build --shard={}/5 tests/python \
-    tests/diagnosis/test_{advice_safety,torch_why_servers,trace_ddp,trace_steps}.py" 5)
+    tests/diagnosis/{test_advice_safety,test_torch_why_servers,test_trace_ddp,test_trace_steps}.py"
+      5)
 stage(release cpus "make check FAKE_CPUS=16")
 stage(release fallback "tests/run_fallback.sh build")
 stage(release asan "make asan CTEST_FLAGS='-C slow'")
