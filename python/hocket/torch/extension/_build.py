@@ -41,6 +41,8 @@ _SHORT_ATEN = (
     *("Context", "DeviceGuard", "core/Tensor", "core/ivalue"),
     *("ops/cat", "ops/empty", "ops/empty_strided"),
 )
+# Read under the import lock: sysconfig returns None while another thread initializes it.
+_PYTHON_ABI = sysconfig.get_config_var("SOABI")
 _MODULE = "hocket_torch_native"
 _SOURCES = Path(__file__).parent / "native"
 _WORKER = Path(__file__).with_name("_build_worker.py")
@@ -101,7 +103,7 @@ def _key() -> str:
     inputs = repr((torch.version.git_version, _flags(), sorted(hashes.items())))
     digest = hashlib.sha256(inputs.encode()).hexdigest()[:16]
     glibc = str(os.confstr("CS_GNU_LIBC_VERSION")).replace(" ", "")
-    return f"torch-{torch.__version__}-{sysconfig.get_config_var('SOABI')}-{digest}-{glibc}"
+    return f"torch-{torch.__version__}-{_PYTHON_ABI}-{digest}-{glibc}"
 
 
 def _flags() -> list[str]:
@@ -260,7 +262,7 @@ def _why_unused(binary: Path) -> str:
     parts = re.fullmatch(r"torch-(.*?)-(.*)-[0-9a-f]{16}(-glibc.*)?", binary.stem)
     if parts and parts[1] != str(torch.__version__):
         return f"it is for torch {parts[1]}, not {torch.__version__}"
-    if parts and parts[2] != (python := sysconfig.get_config_var("SOABI")):
+    if parts and parts[2] != (python := _PYTHON_ABI):
         return f"it is for {parts[2]}, not {python}"
     return "it is for another version of hocket, or another build of torch"
 
