@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "diag/callers.h"
 
+#include "diag/call_sites.h"
 #include "diag/recorder.h"
 #include "plan/call.h"
 
@@ -156,7 +157,11 @@ bool hki_callers_is_side(const hki_recorder *r, uint32_t thread, uint64_t number
 static hk_flight_side side_of(const hki_recorder *r, const hk_flight_comm *wait)
 {
     const int weight = weight_of(wait, &wait->call.signature);
-    if (weight == COMPUTES) return HK_FLIGHT_SIDE_WORK;
+    const hk_flight_site *site = hki_site_of_own_call(r, wait->status.uid, wait->call.signature.op,
+                                                      wait->call.seq);
+    /* PyTorch's gather_object, which begins a checkpoint, begins with an all_gather. */
+    if (weight == COMPUTES || (site && strcmp(site->function, "gather_object") == 0))
+        return HK_FLIGHT_SIDE_WORK;
     return weight && wait->waiter != main_id(r) ? HK_FLIGHT_MAY_LISTEN : HK_FLIGHT_LISTENS;
 }
 

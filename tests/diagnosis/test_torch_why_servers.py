@@ -186,6 +186,18 @@ def test_a_stuck_thread_beside_a_working_one(ranks):
 
 
 @pytest.mark.slow
+def test_a_checkpoint_that_only_one_rank_begins(ranks):
+    def work(rank):
+        group = dist.new_group(backend="gloo")
+        if rank:
+            stuck()
+        in_thread(dist.gather_object, "plan", [None, None], 0, group)
+
+    start(ranks, work, size=2, foreign=True)
+    await_late(ranks, [1], "gather_object")
+
+
+@pytest.mark.slow
 def test_a_cycle_beside_listeners(ranks):
     def work(rank):
         group = dist.new_group([1, 2])

@@ -380,6 +380,8 @@ static void say_side_wait(cause *c)
             if (!wait->side || ns < CAUSE_HANG_NS) continue;
             cause_say(c->advice, "A thread of rank %u has waited %s", r->rank,
                       cause_duration((double)ns / 1e9, (char[24]){0}));
+            const flight_rank *peer = cause_waits_for(c->job, r, wait);
+            if (peer) cause_say(c->advice, " for rank %u", peer->rank);
             say_call(c, c->advice, " in ", &wait->call);
             return cause_say(c->advice, ", which is normal if it listens for commands. ");
         }

@@ -175,10 +175,9 @@ static bool owes_call(const wait_graph *g, const hk_flight_comm *wait, const fli
     if (to->state == HK_FLIGHT_STOPPED || to->state == HK_FLIGHT_UNREACHABLE ||
         (wait->failed && g->timed_out) || flight_is_creation(&wait->call.signature))
         return true;
+    if (wait->side != HK_FLIGHT_MAY_LISTEN) return wait->side == HK_FLIGHT_SIDE_WORK;
     const uint32_t caller = caller_of(to, wait);
-    if (!caller || wait->side == HK_FLIGHT_LISTENS) return false;
-    return wait->side == HK_FLIGHT_SIDE_WORK ||
-           (caller != (uint32_t)to->pid && caller != to->record->context.threads.worker);
+    return caller && caller != (uint32_t)to->pid && caller != to->record->context.threads.worker;
 }
 
 static bool is_reached(const wait_node *node, const hk_flight_comm *wait)
