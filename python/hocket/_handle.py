@@ -65,6 +65,19 @@ def hold_daemon_thread() -> None:
         never.acquire()
 
 
+def _shared_handles() -> list[Handle]:
+    own = [handle for handle in list(_handles) if handle.pid == os.getpid()]
+    return [handle for handle in own if handle.has_calls_of_other_threads()]
+
+
+def report_deferred_exception() -> None:
+    """Call it while ``exiting``. The report ends all calls, which other threads must not see."""
+    if _uncaught.deferred:
+        for handle in _shared_handles():
+            handle.keep_threads_blocked()
+        library().free.hk_fail(_uncaught.deferred.pop())
+
+
 def _finish_dropped() -> None:
     """Ends the operations of dropped communicators before the interpreter frees their buffers."""
     global exiting
@@ -72,6 +85,7 @@ def _finish_dropped() -> None:
     note_exit()
     for hook in exit_hooks:
         hook()
+    report_deferred_exception()
     for handle in list(_handles):
         if handle._pending and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)
@@ -96,6 +110,7 @@ class _LastExitHandler:
 
 
 atexit.register(_LastExitHandler())
+_uncaught.must_defer.append(lambda: bool(_shared_handles()))
 
 
 class Handle:
@@ -116,7 +131,7 @@ class Handle:
         "lib",
         "backend",
         "leaves",
-        "suspends_futures",
+        "keeps_threads_blocked",
         "error_suffixes",
         "identity",
         "job_ranks",
@@ -152,7 +167,7 @@ class Handle:
         self._lock = _threads.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
-        self.suspends_futures = False  # at exit, so that threads that wait for them stay blocked
+        self.keeps_threads_blocked = False
         self.error_suffixes: dict[int, str] = {}  # by status
         self.identity = object()
         self.job_ranks: Sequence[int] = range(self.ranks)  # as its messages give them
@@ -431,6 +446,12 @@ class Handle:
         calls = self.pending_calls()
         return len(_pending.own(calls)) < len(calls)
 
+    def keep_threads_blocked(self) -> None:
+        """At exit: neither a future nor a poll shows from now on that an operation has failed."""
+        self.keeps_threads_blocked = True
+        if self.backend is not None:
+            self.backend.keep_threads_blocked()
+
     def finish_sends(self, seconds: float) -> None:
         """Before destroy(): waits for sends, unless their receivers have called this too, or a
         thread is blocked in them.
@@ -506,20 +527,20 @@ class Handle:
         """
         end = _clock.now() + seconds
         while not self.finish(0.0):
-            is_shared = exiting and self.has_calls_of_other_threads()
+            is_shared = self.has_calls_of_other_threads()
             if self.pid != os.getpid():
                 return False
-            if is_shared and not _pending.own(self.pending_calls()):
-                self.suspends_futures = True
-                if self.backend is not None:
-                    self.backend.suspend_futures()
+            if exiting and is_shared and not _pending.own(self.pending_calls()):
+                self.keep_threads_blocked()
                 return self._end_pending(leaves=True)
             if (left := end - _clock.now()) > 0:
                 self.finish(min(left, SLICE_US / 1e6))
-            elif deliver and not is_shared and self.lib.free.hk_comm_in_flight(self.at):
+            elif (
+                deliver and not (exiting and is_shared) and self.lib.free.hk_comm_in_flight(self.at)
+            ):
                 self.finish(SLICE_US / 1e6)
             else:
-                return self.finish(0.0) or self._end_pending(self.leaves)
+                return self.finish(0.0) or self._end_pending(self.leaves or is_shared)
         return True
 
     def _end_pending(self, leaves: bool) -> bool:

@@ -12,6 +12,7 @@ import pickle
 import re
 import sys
 import traceback
+from collections.abc import Callable
 from types import TracebackType
 
 from . import _call_site, _exit
@@ -22,6 +23,9 @@ _LONGEST_RECORDED = 287  # hk_flight_history.message
 _watched_by = 0  # the process that called watch() last
 _previous_hook = sys.excepthook
 _from_runner: BaseException | None = None
+# While one of these holds, the report is left to the last exit handler.
+must_defer: list[Callable[[], bool]] = []
+deferred: list[bytes] = []
 _error_file = ""  # where torch.multiprocessing.spawn puts the exception of this process
 
 
@@ -119,7 +123,10 @@ def note_current() -> None:
 def report(exception: BaseException) -> None:
     """Tells the other ranks that this exception ends the process."""
     _exit.prepare_abrupt_exit()
-    library().free.hk_fail(_line(exception))
+    if any(condition() for condition in must_defer):
+        deferred.append(_line(exception))
+    else:
+        library().free.hk_fail(_line(exception))
 
 
 def _tell() -> None:

@@ -64,7 +64,13 @@ def wait_for_call(thread, group):
 
 
 def listen(kind, group):
-    thread = threading.Thread(target=LISTENERS[kind], args=(group,), daemon=True)
+    def call():
+        try:
+            LISTENERS[kind](group)
+        finally:
+            os.write(1, f"{kind} has ended\n".encode())
+
+    thread = threading.Thread(target=call, daemon=True)
     thread.start()
     wait_for_call(thread, group)
     return thread
@@ -93,25 +99,32 @@ def run_job(ranks, body, tmp_path, *arguments, **variables):
         return codes, [process.output for process in started.processes]
 
 
-def exits(rank, ranks, place, name, backend, kinds):
+def exits(rank, ranks, place, name, backend, raises):
     start(rank, ranks, place, name, backend)
-    groups = [dist.new_group(timeout=LONG) for _ in kinds]
+    groups = [dist.new_group(timeout=LONG) for _ in LISTENERS]
     if rank == 0:
-        with pytest.raises(RuntimeError):
+        with pytest.raises(RuntimeError, match="ValueError: bad batch" if raises else "rank 1"):
             summed(1)
-        return
-    for kind, group in zip(kinds, groups):
+        return wait_for(lambda: not Path("/proc", Path(place + ".pid").read_text(), "exe").exists())
+    Path(place + ".pid").write_text(str(os.getpid()))
+    for kind, group in zip(LISTENERS, groups):
         listen(kind, group)
+    if raises:
+        try:  # as a runner such as `coverage run` does
+            exec(compile("raise ValueError('bad batch')", "job", "exec"), {"__name__": "__main__"})
+        except ValueError:
+            sys.excepthook(*sys.exc_info())
     exit_interpreter(3)
 
 
 @pytest.mark.skipif(ON_GLOO, reason="Gloo may abort when a thread wakes during the exit")
 @both_names
 @both_backends
-def test_a_process_exits_while_threads_listen(tmp_path, name, backend):
-    codes, outputs = run_job(2, exits, tmp_path, name, backend, list(LISTENERS))
+@pytest.mark.parametrize("raises", [False, True])
+def test_a_process_exits_while_threads_listen(tmp_path, name, backend, raises):
+    codes, outputs = run_job(2, exits, tmp_path, name, backend, raises)
     assert codes == [0, 3], outputs
-    assert "Traceback" not in outputs[1]
+    assert "has ended" not in outputs[1]
 
 
 def destroys(rank, ranks, place, name, backend):
@@ -203,6 +216,27 @@ def test_it_also_does_on_a_slow_link(tmp_path):
         2, delivers, tmp_path, "gloo", "broadcast", True, HOCKET_LOSSLESS="off"
     )
     assert codes == [0, 0], outputs
+
+
+def sends_and_destroys(rank, ranks, place):
+    world = start(rank, ranks, place, "hocket")
+    data = torch.tensor([float(rank)])
+    if rank:
+        threading.excepthook = lambda _: None
+        listen("recv", world)
+        dist.broadcast(data, 1)
+        say(place)
+        dist.destroy_process_group()
+        return
+    wait_until(place)
+    time.sleep(1)  # longer than the group waits for the receive
+    dist.broadcast(data, 1)
+    assert data.item() == 1
+
+
+@only_hocket
+def test_so_does_the_end_of_a_group(tmp_path):
+    run(2, tmp_path, sends_and_destroys)
 
 
 def idles(rank, ranks, place, backend):

@@ -17,7 +17,7 @@ from types import CodeType
 from typing import Any
 
 from ... import _clock, _exit, _teardown, _threads
-from ..._handle import EXIT_SECONDS, Handle, exit_hooks
+from ..._handle import EXIT_SECONDS, Handle, exit_hooks, report_deferred_exception
 from ..._memory import Memory
 
 CLOSE_SECONDS = 0.5  # how long close() waits for unfinished operations before it ends them
@@ -249,6 +249,7 @@ def _close_at_exit() -> None:
     lifetimes = _open.copy()
     waiting = {thread for lifetime in lifetimes for thread in lifetime.waiting_threads()}
     blocked = {thread: at for thread, at in _positions().items() if thread in waiting}
+    report_deferred_exception()
     for lifetime in lifetimes:  # first, since ranks close their groups in different orders
         lifetime.announce_exit()
     for lifetime in _open.copy():

@@ -93,7 +93,8 @@ class HocketWork(_Base):
         self._request.wait()
 
     def is_completed(self) -> bool:
-        return self._request.poll()
+        request = self._request
+        return request.poll() and not (request.failure() and request._handle.keeps_threads_blocked)
 
     def is_success(self) -> bool:
         return self._request.poll() and self._request.failure() is None
@@ -293,7 +294,7 @@ class _Completers:
         request, base = item
         request.rest()
         try:
-            if not request._handle.suspends_futures:
+            if not (request.failure() and request._handle.keeps_threads_blocked):
                 base.set_result(None)
         except RuntimeError:
             pass  # a continuation raised: that is in its own future

@@ -56,8 +56,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
     std::atomic<bool> has_packed{false}; // see Operation::plan_packing
-    // Set at exit, so that threads that wait for a future stay blocked.
-    std::atomic<bool> suspends_futures{false};
+    // Set at exit: neither a future nor a poll shows that an operation has failed.
+    std::atomic<bool> keeps_threads_blocked{false};
     TrimGuard trim_guard;
 
     bool is_inherited() const { return generation_ != fork_generation(); }

@@ -244,7 +244,7 @@ void bind_communicator(py::module_ &module)
         .def("close", &Communicator::close, WithoutGil())
         .def("has_referenced_works", &Communicator::has_referenced_works)
         .def("pending_calls", &Communicator::pending_calls)
-        .def("suspend_futures", [](Communicator &self) { self.suspends_futures = true; })
+        .def("keep_threads_blocked", [](Communicator &self) { self.keeps_threads_blocked = true; })
         .def("keep_until_exit", keep_until_exit);
 }
 

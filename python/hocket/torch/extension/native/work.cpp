@@ -311,7 +311,7 @@ c10::IValue Work::future_value()
 
 void Work::complete_future()
 {
-    if (communicator_->suspends_futures) return;
+    if (error_ && communicator_->keeps_threads_blocked) return;
     const auto signal = c10::make_scope_exit([this] {
         const std::lock_guard lock(mutex_);
         callbacks_done_ = true;

@@ -69,7 +69,11 @@ class Work final : public c10d::Work {
     // Sets the future's value or error, and runs its callbacks. Call it once, when complete.
     void complete_future();
 
-    bool isCompleted() override { return done_ || (!communicator_->is_inherited() && test()); }
+    bool isCompleted() override
+    {
+        return (done_ || (!communicator_->is_inherited() && test())) &&
+               !(error_ && communicator_->keeps_threads_blocked);
+    }
     bool isSuccess() const override { return done_ && !error_; }
     std::exception_ptr exception() const override { return done_ ? error_ : nullptr; }
     int sourceRank() const override;
