@@ -360,9 +360,13 @@ static hk_status collective_try_now(const call_args *g, hk_comm *comm, const hk_
     if (HKI_UNLIKELY(status)) return status;
     const uint64_t since = HKI_STATS_ENTER(comm->tasks.stats);
     hki_lock_take(&comm->engine->lock);
+    const bool defers = try_now && hki_progress_defer(comm->engine);
     status = options ? with_options(comm, g, options, request) : with_defaults(comm, g, request);
     if (try_now && *request)
-        status = hki_in_callback() ? HK_WAIT_EXPIRED : hki_request_wait(request, hki_now_us());
+        status = hki_in_callback() || (defers && !hki_task_over(*request))
+                     ? HK_WAIT_EXPIRED
+                     : hki_request_wait(request, hki_now_us());
+    if (defers) comm->engine->thread.deferred = false; /* the call may have had no handover */
     HKI_STATS_LEAVE(comm->tasks.stats, since, hki_op_name(g->op), comm->tasks.seq,
                     !request || try_now);
     hki_lock_give(&comm->engine->lock);

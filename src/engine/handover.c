@@ -100,6 +100,10 @@ static inline void hand_over(hki_engine *e, bool after_poll)
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     hki_progress *thread = &e->thread;
     hki_handover *h = &thread->handover;
+    if (HKI_UNLIKELY(thread->deferred)) {
+        thread->deferred = false;
+        return;
+    }
     if (!thread->started || hki_progress_relieved(e)) return;
     h->open = true;
     thread->handovers++;
@@ -114,12 +118,17 @@ static inline void hand_over(hki_engine *e, bool after_poll)
     if (after_poll) thread->resting = false; /* many more polls may pass until it gets a CPU */
 }
 
+bool hki_progress_defer(hki_engine *e)
+{
+    return e->thread.deferred = e->ends && hki_credit_is_low(&e->credit) && !e->unfinished;
+}
+
 void hki_progress_need(hki_engine *e) { hand_over(e, false); }
 void hki_progress_need_after_poll(hki_engine *e) { hand_over(e, true); }
 
 void hki_progress_need_now(hki_engine *e)
 {
-    e->thread.lazy = false;
+    e->thread.lazy = e->thread.deferred = false;
     hki_progress_need(e);
 }
 

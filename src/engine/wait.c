@@ -96,6 +96,9 @@ static bool poll_and_sleep(hki_engine *e, bool (*done)(void *), void *arg, uint3
             if (e->not_woken) hki_bell_ring(e->bell, e->bell_name);
             hki_engine_pump(e);
             *news |= e->progress == before; /* it was for no message: a rank has failed or left */
+        } else if (*news && !quiet) {
+            hki_engine_pump(e);
+            *news = !done(arg); /* otherwise the check would only delay the caller */
         }
     }
     return quiet && e->progress == before;
@@ -167,10 +170,11 @@ static void learn(policy *p, const policy *most, bool slept)
                       : hki_min(2 * p->yields + 1, most->yields);
 }
 
-static policy least_of(policy p)
+/* For an engine without credit. With sockets, even a few polls cost as much as the sleep. */
+static policy least_of(const hki_engine *e, policy p)
 {
-    p.spins /= 8;
-    p.yields /= 8;
+    p.spins = e->ends ? 0 : p.spins / 8;
+    p.yields = e->ends && !e->oversubscribed ? 0 : p.yields / 8;
     return p;
 }
 
@@ -267,7 +271,8 @@ static bool drive(hki_engine *e, const policy most, waiter *w, gap *g)
     if (done(arg)) return true;
     e->waits++;
     if (HKI_UNLIKELY(!hki_recorder_is_issuer(&e->recorder))) record_wait(e, w->recorded);
-    if (HKI_UNLIKELY(hki_credit_is_low(&e->credit)) && !p.in_background) p = least_of(most);
+    bool is_reduced = hki_credit_is_low(&e->credit) && !p.in_background;
+    if (HKI_UNLIKELY(is_reduced)) p = least_of(e, most);
     for (;;) {
         if (e->paced)
             idle = hki_max(idle, p.spins + p.yields); /* only time helps against the rate limit */
@@ -299,7 +304,11 @@ static bool drive(hki_engine *e, const policy most, waiter *w, gap *g)
         if (HKI_UNLIKELY(e->buffered_sends) && idle >= p.spins + DRAIN_AFTER) hki_engine_drain(e);
         idle++;
         if (e->progress != seen) {
-            if (e->ends && !e->oversubscribed) learn(&p, &most, idle > p.spins + p.yields);
+            if (is_reduced) /* the first message has come, and the others mostly follow soon */
+                p = most;
+            else if (e->ends && !e->oversubscribed)
+                learn(&p, &most, idle > p.spins + p.yields);
+            is_reduced = false;
             /* The stragglers have arrived: further delays are those of a link or the scheduler. */
             if (e->ends || e->oversubscribed) p.yield_us = 0;
             end_gap(e, &p, g);
