@@ -173,16 +173,42 @@ static void retired_pollers_stay_while_needed(void **state)
     assert_null(engine->retired);
 }
 
+static void let_others_run(void)
+{
+    hki_lock_give(&engine->lock);
+    hki_yield();
+    hki_lock_take(&engine->lock);
+}
+
 static void an_engine_ends_while_its_thread_sleeps(void **state)
 {
     engine->unfinished = 1;
     assert_true(hki_progress_start(engine));
-    while (!engine->sleepers) {
-        hki_lock_give(&engine->lock);
-        hki_yield();
-        hki_lock_take(&engine->lock);
-    }
+    while (!engine->sleepers)
+        let_others_run();
     engine->unfinished = 0;
+}
+
+static void the_thread_finds_work_that_an_idle_caller_has_left(void **state)
+{
+    counter left = {.poller.ops = &ops};
+    assert_true(hki_progress_start(engine));
+    assert_false(hki_progress_defer(engine));
+    engine->credit.spent_us = HKI_MAX_CREDIT_US;
+    while (!engine->thread.resting || !hki_progress_defer(engine)) {
+        if (engine->thread.rests_for_ever) hki_progress_poke(engine);
+        let_others_run();
+    }
+    const uint32_t wakeups = atomic_load(&engine->thread.work);
+    left.left = 5;
+    hki_poller_add(engine, &left.poller);
+    engine->unfinished = 1;
+    hki_progress_need(engine);
+    assert_int_equal(atomic_load(&engine->thread.work), wakeups);
+    while (left.left)
+        let_others_run();
+    engine->unfinished = 0;
+    hki_poller_remove(engine, &left.poller);
 }
 
 int main(void)
@@ -195,6 +221,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(callbacks_run_in_order_without_the_lock, start, end),
         cmocka_unit_test_setup_teardown(retired_pollers_stay_while_needed, start, end),
         cmocka_unit_test_setup_teardown(an_engine_ends_while_its_thread_sleeps, start, end),
+        cmocka_unit_test_setup_teardown(the_thread_finds_work_that_an_idle_caller_has_left, start,
+                                        end),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -120,7 +120,9 @@ static inline void hand_over(hki_engine *e, bool after_poll)
 
 bool hki_progress_defer(hki_engine *e)
 {
-    return e->thread.deferred = e->ends && hki_credit_is_low(&e->credit) && !e->unfinished;
+    if (HKI_LIKELY(!hki_credit_is_low(&e->credit)) || e->unfinished) return false;
+    e->thread.defers = true;
+    return e->thread.deferred = e->thread.started && !e->thread.rests_for_ever;
 }
 
 void hki_progress_need(hki_engine *e) { hand_over(e, false); }

@@ -39,7 +39,7 @@ static uint64_t rest_us(hki_engine *e, uint64_t interval_us, uint64_t drain_us)
     if (e->thread.polling)
         return hki_progress_relieved(e) ? hki_min(interval_us, drain_us) : RECHECK_US;
     if (e->buffered_sends) return drain_us;
-    return e->ends ? ANSWER_US : UINT64_MAX;
+    return e->ends || e->thread.defers ? ANSWER_US : UINT64_MAX;
 }
 
 /* A caller that holds the lock makes progress itself, and would have to wake this thread. */
@@ -49,6 +49,8 @@ static void rest(hki_engine *e, uint64_t us, uint64_t interval_us)
     const int polls = e->thread.polling ? BUSY_POLLS : 1;
     bool locked = false;
     e->thread.resting = true;
+    e->thread.rests_for_ever = us == UINT64_MAX;
+    e->thread.defers = false;
     hki_lock_give(&e->lock);
     for (int k = 0; k < polls && !locked; k++, us = interval_us) {
         hki_futex_wait(&e->thread.work, seen, us);
@@ -59,7 +61,7 @@ static void rest(hki_engine *e, uint64_t us, uint64_t interval_us)
         locked = hki_lock_try(&e->lock);
     }
     if (!locked) hki_lock_take(&e->lock);
-    e->thread.resting = false;
+    e->thread.resting = e->thread.rests_for_ever = false;
 }
 
 /* Returns whether any buffered send was taken. */

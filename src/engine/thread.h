@@ -32,7 +32,9 @@ typedef struct hki_progress {
     bool started, resting, stop;
     bool lazy;          /* the caller is expected back before a wakeup would pay */
     bool polling;       /* it rests only briefly, so a lazy handover need not wake it */
-    bool deferred;      /* see hki_progress_defer */
+    bool deferred;      /* the next handover is: see hki_progress_defer */
+    bool defers;        /* a caller has tried to, since the thread began to rest */
+    bool rests_for_ever;
     uint32_t handovers; /* counts the calls that left unfinished work behind */
     hki_handover handover;
     _Atomic uint32_t work; /* grows when there may be something to do: it rests on this word */
@@ -51,7 +53,7 @@ void hki_progress_enter(struct hki_engine *);
 void hki_progress_request(struct hki_engine *, size_t bytes);
 /* Tells it that the caller will wait for the request that it issues next. Returns true if waits
  * have been long, so that a wakeup and a first poll would be in vain. The next handover then wakes
- * nobody. That needs remote peers, for which the thread wakes a few times a second anyway. */
+ * nobody. In case no wait follows, the thread then wakes a few times a second. */
 bool hki_progress_defer(struct hki_engine *);
 /* Something is unfinished: if nobody makes progress on it, the progress thread must. */
 void hki_progress_need(struct hki_engine *);
