@@ -80,6 +80,15 @@ static void add_waiter(wait_chain *chain, const hki_engine *e, bool is_idle, uin
         *chain = (wait_chain){{token}, now_ns - since_ns, 1};
 }
 
+/* A waiter that ends with a reset fails no idle rank. Its copy is then the only evidence. */
+static bool has_lost_waiter(const hki_engine *e)
+{
+    for (const hki_end *end = e->ends; end && saved.n; end = end->next)
+        if (end->ops == &hki_control_plane)
+            return hki_remote_is_unannounced((const hki_control *)end, saved.tokens[0]);
+    return false;
+}
+
 static void save_copies(wait_chain chain)
 {
     const uint64_t max_age_ns = hki_min(chain.longest_ns / 3, MAX_COPY_AGE_NS);
@@ -196,11 +205,14 @@ void hki_monitor_turn(hki_caller idle[2])
     wait_chain chain = {0};
     add_waits(&chain, r->record->comms, HK_FLIGHT_COMMS);
     add_waiter(&chain, e, is_idle && !chain.n, now_ns);
+    const bool is_lost = is_idle && !chain.n && has_lost_waiter(e);
+    if (is_lost) hki_recorder_peer_exit(r, (hk_flight_exit){.token = saved.tokens[0]});
     if (is_active) find_idle(r, is_idle, now_ns, idle);
     if (is_active) snprintf(own_path, PATH_MAX, "%s", r->file->path);
     hki_monitor_unlock(e);
     if (chain.n) last_wait_ns = now_ns;
-    if (is_active && !is_interrupted && (chain.n || now_ns > last_wait_ns + SIGNAL_DELAY_NS))
+    if (is_active && !is_interrupted && !is_lost &&
+        (chain.n || now_ns > last_wait_ns + SIGNAL_DELAY_NS))
         save_copies(chain);
 }
 

@@ -115,6 +115,31 @@ def test_the_late_rank_outlives_its_waiter():
         assert (answer["cause"], answer["culprits"]) == ("late", [0]), ask(job, "why")
 
 
+RESETS = """import contextlib, os, socket, struct
+def reset(*_):
+    for descriptor in range(3, 200):
+        with contextlib.suppress(OSError):
+            own = socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM)
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    os.kill(os.getpid(), signal.SIGKILL)
+signal.signal(signal.SIGUSR1, reset)
+"""
+
+
+@pytest.mark.slow
+def test_also_if_its_connections_end_with_a_reset():
+    """As they do if a heartbeat is unread. That is no failure for a rank without a call."""
+    with Job() as job:
+        hang = HANG.format(clean_up="finally: pass").replace("if c", "if not c")
+        _, waiter = start(job, RESETS + hang, 2)
+        await_text(job, "is late")
+        wait_until(lambda: verdict(job)["ranks"][1]["waited_seconds"] > 4, interval_s=0.1)
+        wait_until(lambda: list((job.folder / "host0").glob("*-copy.hkflight")))
+        waiter.signal(signal.SIGUSR1)
+        waiter.wait()
+        wait_until(lambda: verdict(job), lambda a: (a["cause"], a["culprits"]) == ("late", [0]))
+
+
 HANDLED = """class Handler:
     def __call__(self, *_):
         {action}

@@ -328,7 +328,8 @@ static bool is_known_dead(const flight_job *job, uint64_t token)
 {
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const hk_flight_failure *f = &r->record->header.failure;
-        if (f->status && f->culprit.token == token && f->culprit.state == HK_FLIGHT_DEAD)
+        if (r->record->header.first_exit.token == token ||
+            (f->status && f->culprit.token == token && f->culprit.state == HK_FLIGHT_DEAD))
             return true;
     }
     return false;

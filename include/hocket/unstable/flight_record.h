@@ -139,7 +139,8 @@ typedef struct hk_flight_tag_name {
 
 #define HK_FLIGHT_OUTLIVED_US 20000
 
-/* The first local rank that a Python rank has seen end, other than with exit code 0. */
+/* The first local rank that a Python rank has seen end, other than with exit code 0. Or a remote
+ * one that has ended while it waited for this rank. */
 typedef struct hk_flight_exit {
     uint64_t token;    /* 0: none */
     int32_t end;       /* as hk_flight_header.end */

@@ -55,6 +55,17 @@ uint64_t hki_remote_waiter(const hki_control *t, uint64_t now_us)
     return 0;
 }
 
+bool hki_remote_is_unannounced(const hki_control *t, uint64_t token)
+{
+    for (const hki_remote_job *job = t->jobs; job; job = job->next)
+        for (const hki_remote *c = job->groups; c; c = c->next)
+            for (uint32_t rank = 0; rank < c->tcp.shape.ranks; rank++)
+                if (c->tcp.peers[rank]->token == token)
+                    return !c->tcp.peers[rank]->exits && !c->others[rank].left &&
+                           (c->tcp.peers[rank]->unannounced || hki_remote_refused_us(c, rank));
+    return false;
+}
+
 static hki_remote_process *silent(const hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     return hki_job_silent(c->job, c->tcp.peers[rank]->process, now_us);
