@@ -54,6 +54,14 @@ static hk_flight_state describe_loss(const hki_failure_detail *detail, char *rea
     return presence == HKI_PRESENT ? HK_FLIGHT_DEAD : hki_flight_state_of(presence);
 }
 
+static bool has_only_side_waits(const hki_tasks *tasks)
+{
+    const hk_request *t = tasks->first;
+    while (t && hki_callers_is_side(&tasks->engine->recorder, t->record.waiter, t->record.number))
+        t = t->next;
+    return !t;
+}
+
 void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
 {
     const hki_failure_report *report = &f->report;
@@ -61,6 +69,7 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
     tasks->record.entry->failed = 1;
     /* Programs also abort idle communicators, just to avoid waiting in hk_comm_destroy. */
     if (header->failure.status || (report->status == HK_ABORTED && !tasks->first)) return;
+    if (f->has_left && has_only_side_waits(tasks)) return; /* such as a listener's */
 
     hk_flight_failure out = {.comm = (uint32_t)(tasks->routes->shape.uid >> 32),
                              .at_ns = hki_now_ns(),
