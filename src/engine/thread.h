@@ -30,10 +30,10 @@ typedef struct hki_handover {
 typedef struct hki_progress {
     pthread_t id;
     bool started, resting, stop;
-    bool lazy;          /* the caller is expected back before a wakeup would pay */
-    bool polling;       /* it rests only briefly, so a lazy handover need not wake it */
-    bool deferred;      /* the next handover is: see hki_progress_defer */
-    bool defers;        /* a caller has tried to, since the thread began to rest */
+    bool lazy;     /* the caller is expected back before a wakeup would pay */
+    bool polling;  /* it rests only briefly, so a lazy handover need not wake it */
+    bool deferred; /* the next handover is: see hki_progress_defer */
+    bool defers;   /* a caller has tried to, since the thread began to rest */
     bool rests_for_ever;
     uint32_t handovers; /* counts the calls that left unfinished work behind */
     hki_handover handover;

@@ -6,8 +6,9 @@ Import it only after the extension has been built.
 
 from __future__ import annotations
 
+import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
@@ -78,8 +79,8 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         self._is_standalone = True
         _lifetime.retain_when_dropped(self)
 
-    def __del__(self) -> None:
-        if self._is_standalone and not _handles.exiting:
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        if self._is_standalone and not is_finalizing():  # which may have cleared this module
             self._is_dropped = True
             self.release_store_if_dropped()
             _lifetime.retain_dropped(self)
