@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
 # These need more than BUILD has: see make clusters, jax-check, gpu-check, rdma-check and torchft.
 TESTED_ELSEWHERE = {"kubernetes", "mpi", "ray", "slurm", "jax", "gpu", "rdma", "torchft"}
+NEEDS_OTHER_SOFTWARE = {"beside-nccl"}  # its last section says what has run
 
 
 def run(line: str, work: Path) -> None:
@@ -32,7 +33,9 @@ def run(line: str, work: Path) -> None:
     command, _, comment = (part.strip() for part in line.partition(" #"))
     if command.split()[0] == "make":
         stages = (ROOT / ".ci/run").read_text()
-        if command not in re.findall(r"^stage \w+ '(.*)'$", stages, re.M):
+        # CI divides the tests of `make check` between two stages, by CTEST_FLAGS.
+        pattern = r"""^stage \w+ ['"](.*?)(?: CTEST_FLAGS=.*)?['"]$"""
+        if command not in re.findall(pattern, stages, re.M):
             sys.exit("FAIL: no stage in .ci/run has this command")
         return
     result = subprocess.run(
@@ -92,7 +95,8 @@ def main() -> None:
     if len(sys.argv) < 2:
         sys.exit(__doc__)
     build = Path(sys.argv[1]).resolve()
-    guides = [p for p in sorted(ROOT.glob("docs/guides/*.md")) if p.stem not in TESTED_ELSEWHERE]
+    excluded = TESTED_ELSEWHERE | NEEDS_OTHER_SOFTWARE
+    guides = [p for p in sorted(ROOT.glob("docs/guides/*.md")) if p.stem not in excluded]
     pages = [Path(p).resolve() for p in sys.argv[2:]]
     pages = pages or [README, ROOT / "docs/concepts.md", *guides]
     os.environ["RES_OPTIONS"] = "timeout:1 attempts:1"  # see scripts/python_env.sh
