@@ -474,6 +474,7 @@ class Handle:
             if not (calls if of_all_threads else _pending.own(calls)):
                 break
             self.finish(0.0, _POLL_SECONDS)
+        self._sweep()  # the traceback of a failed request refers to its group
 
     def finish(self, seconds: float, collectives: float = 0.0) -> bool:
         """Waits up to ``seconds`` for all unfinished requests, or the larger limit for their kind;
