@@ -179,8 +179,11 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
     const uint32_t rank = hki_failure_waited_for(t), ranks = routes->shape.ranks;
     const uint64_t seq = t->kind == HKI_TASK_COLLECTIVE ? t->seq : tasks->seq;
     const bool is_link = holds_up_rank(t);
-    const uint32_t root = rank < ranks && is_link ? hki_failure_root_of(tasks, seq, rank, now_us)
-                                                  : rank;
+    const bool is_late = now_us > t->issued_us && now_us - t->issued_us >= t->timeout_us;
+    const bool follows_chain = is_link || (is_late && !hki_task_record_is_side(t));
+    const uint32_t root = rank < ranks && follows_chain
+                              ? hki_failure_root_of(tasks, seq, rank, now_us)
+                              : rank;
     is_first &= is_link;
     if (is_active(t)) {
         if (is_first) publish_wait(t, rank, now_us + f->clock_offset_us);
@@ -190,7 +193,7 @@ static bool check_task(hki_failure *f, hki_tasks *tasks, hk_request *t, bool is_
         if (root != rank) hki_peer_gone(routes, root, now_us); /* what is it doing? */
         if (now_us >= t->next_stall_us && !may_stall(t)) stall_line(tasks, t, root, now_us);
     }
-    if (now_us <= t->issued_us || now_us - t->issued_us < t->timeout_us) return true;
+    if (!is_late) return true;
     if (!hki_failure_accept(f, tasks, now_us))
         hki_failure_break(f, tasks, HK_TIMEOUT, timeout_cause(tasks, root, now_us), t, now_us);
     return false;
