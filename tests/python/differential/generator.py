@@ -59,7 +59,8 @@ class _Generator:
         self._foreign, self._from_stores, self._listens = (
             has_subgroups and self._chance(5) for _ in range(3)
         )
-        self._foreign &= settings.get("tls") != "on"  # PyTorch's own Gloo is built without it
+        # PyTorch's own Gloo has neither.
+        self._foreign &= settings.get("tls") != "on" and settings.get("buffers") != "registered"
         self._steps: list[Step] = []
         self._reusable: list[int] = []  # the steps whose results later ones may take
 
