@@ -414,7 +414,7 @@ def test_the_key_depends_on_sources_and_versions(tmp_path, monkeypatch):
         (torch.version, "git_version", "another commit"),
         (torch.version, "debug", not torch.version.debug),
         (torch, "compiled_with_cxx11_abi", lambda: not abi),
-        (sysconfig, "get_config_var", lambda name: "cpython-399-x86_64-linux-gnu"),
+        (_build, "_PYTHON_ABI", "cpython-399-x86_64-linux-gnu"),
         (os, "confstr", lambda name: "glibc 2.99"),
     ):
         with monkeypatch.context() as patch:
