@@ -3,6 +3,7 @@
 
 import gc
 import os
+import signal
 import subprocess
 import sys
 
@@ -191,3 +192,27 @@ time.sleep(rank)
 @pytest.mark.slow
 def test_exit_ends_a_sparse_all_reduce_whose_peer_has_left(tmp_path):
     assert run_program(UNMATCHED_SPARSE, tmp_path) == ["", ""]
+
+
+def interrupted_close(rank, ranks, place, backend, interruption):
+    gc.disable()
+    cycle = [start(rank, ranks, place, "gloo", backend)]
+    cycle.append(cycle)
+    dist.barrier()
+    dist.destroy_process_group()
+    signal.signal(signal.SIGUSR1, lambda *_: os._exit(0))
+
+    def interrupt(frame, event, _):
+        if event == "call" and frame.f_code.co_name == "_finish_or_abort":  # has the handle's lock
+            say(f"{place}{rank}")
+            gc.collect() if interruption == "collection" else signal.raise_signal(signal.SIGUSR1)
+
+    sys.setprofile(interrupt)  # the forked rank now ends with os._exit(0)
+
+
+@pytest.mark.skipif(ON_GLOO, reason="interrupts hocket's own code")
+@both_backends
+@pytest.mark.parametrize("interruption", ["collection", "signal"])
+def test_a_finalizer_or_a_handler_may_interrupt_the_close(tmp_path, backend, interruption):
+    run(2, tmp_path, interrupted_close, backend, interruption)
+    assert len(list(tmp_path.glob("*.said"))) == 2

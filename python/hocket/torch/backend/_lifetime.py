@@ -8,11 +8,12 @@ refers to the group or to an unfinished Work, at the longest until the interpret
 from __future__ import annotations
 
 import contextlib
+import functools
 import math
 import os
 import sys
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import CodeType
 from typing import Any
 
@@ -26,6 +27,25 @@ ABANDONED_SECONDS = 5.0  # after an exception, how long the other ranks get to c
 _SWEEP_SECONDS = 0.25
 
 
+def _not_reentrant(method: Callable[..., None]) -> Callable[..., None]:
+    """Skips a call that interrupts another, which may hold the handle's lock.
+
+    A signal handler can make one, for example through os._exit.
+    """
+
+    @functools.wraps(method)
+    def call(self: Lifetime, *arguments: Any, **keywords: Any) -> None:
+        if (thread := _threads.get_ident()) in self._closing_threads:
+            return
+        try:
+            self._closing_threads.add(thread)
+            method(self, *arguments, **keywords)
+        finally:
+            self._closing_threads.discard(thread)
+
+    return call
+
+
 class Lifetime:
     """Closes one communicator. It does not refer to the group, so it can be its finalizer."""
 
@@ -37,13 +57,19 @@ class Lifetime:
         self.is_released = False  # torch's table of groups does not keep it
         self.is_shut_down = False
         self.is_abandoned = False  # it was shut down while an exception was being handled
+        self._closing_threads: set[int] = set()
         _open.add(self)
         self.follow(group)
 
     def follow(self, group: object) -> None:
         """Closes the communicator when ``group`` dies."""
-        self._finalizer = weakref.finalize(group, self.close)
+        self._finalizer = weakref.finalize(group, self._finalize)
         self._finalizer.atexit = False  # type: ignore[misc]
+
+    def _finalize(self) -> None:
+        """The garbage collector may call it in a thread for which a closing thread waits."""
+        if not self._closing_threads:
+            self.close()
 
     def unfollow(self) -> None:
         self._finalizer.detach()
@@ -72,12 +98,13 @@ class Lifetime:
             and handle.is_in_flight()
         )
 
+    @_not_reentrant
     def shutdown(self, timeout_seconds: float, in_exception: bool) -> None:
         if not self._is_usable():
             return
         self._timeout_seconds, self.is_abandoned = timeout_seconds, in_exception
         if not self._outlives_shutdown and not self._would_wait_for_other_threads():
-            return self.close()
+            return self._close()
         self._deliver()
         self.is_shut_down = True
         self.release()
@@ -86,11 +113,15 @@ class Lifetime:
         self.is_released = True
         _start_sweeping()
 
+    @_not_reentrant
     def close(self, deliver: bool = True) -> None:
         """Idempotent, and does nothing in a child of fork. Data in flight has until its timeout.
 
         Without ``deliver`` it does not wait for operations that a peer has yet to call.
         """
+        self._close(deliver)
+
+    def _close(self, deliver: bool = True) -> None:
         if self._is_usable():
             if deliver:
                 self._deliver(of_all_threads=True)
@@ -100,20 +131,23 @@ class Lifetime:
         self.unfollow()  # a reconfigured group outlives its communicators
         _open.discard(self)
 
+    @_not_reentrant
     def close_before_abrupt_exit(self) -> None:
         """A thread that closing woke would race with the exit."""
         if self._is_usable() and self._handle.has_calls_of_other_threads():
             self._deliver()
         else:
-            self.close()
+            self._close()
 
     def waiting_threads(self) -> set[int]:
         return {call.waiter for call in self._handle.pending_calls() if self._is_usable()}
 
+    @_not_reentrant
     def announce_exit(self) -> None:
         if self._is_usable():
             self._handle.finish_sends(0.0)
 
+    @_not_reentrant
     def close_at_exit(self) -> None:
         if self._is_usable():
             self._deliver()
