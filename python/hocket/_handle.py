@@ -110,7 +110,7 @@ class _LastExitHandler:
 
 
 atexit.register(_LastExitHandler())
-_uncaught.must_defer.append(lambda: bool(_shared_handles()))
+_uncaught.must_defer = _shared_handles
 
 
 class Handle:

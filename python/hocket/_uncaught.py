@@ -23,8 +23,8 @@ _LONGEST_RECORDED = 287  # hk_flight_history.message
 _watched_by = 0  # the process that called watch() last
 _previous_hook = sys.excepthook
 _from_runner: BaseException | None = None
-# While one of these holds, the report is left to the last exit handler.
-must_defer: list[Callable[[], bool]] = []
+# Set by _handle. While it returns true, the report is left to the last exit handler.
+must_defer: Callable[[], object] = bool
 deferred: list[bytes] = []
 _error_file = ""  # where torch.multiprocessing.spawn puts the exception of this process
 
@@ -123,7 +123,7 @@ def note_current() -> None:
 def report(exception: BaseException) -> None:
     """Tells the other ranks that this exception ends the process."""
     _exit.prepare_abrupt_exit()
-    if any(condition() for condition in must_defer):
+    if must_defer():
         deferred.append(_line(exception))
     else:
         library().free.hk_fail(_line(exception))

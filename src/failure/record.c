@@ -57,7 +57,7 @@ static hk_flight_state describe_loss(const hki_failure_detail *detail, char *rea
 static bool has_only_side_waits(const hki_tasks *tasks)
 {
     const hk_request *t = tasks->first;
-    while (t && hki_callers_is_side(&tasks->engine->recorder, t->record.waiter, t->record.number))
+    while (t && hki_task_record_is_side(t))
         t = t->next;
     return !t;
 }
