@@ -108,6 +108,18 @@ def test_plans_change_at_the_same_call_and_keep_the_bits():
 
     hosts(3, "1gbit")
     testbed.shape(2, "200mbit", burst="32k")
+    assert "on host2, whose link has" in run([0, 0, 1, 2], work)
+
+
+@pytest.mark.timed
+@isolated
+def test_a_slower_link_is_found_beside_calls():
+    def work(comm):
+        while not comm.all_reduce(np.array([rate(comm)]), op="min")[0]:
+            large_sum(comm)
+
+    hosts(3, "1gbit")
+    testbed.shape(2, "200mbit", burst="32k")
     rates = dict(re.findall(r"on (\w+), whose link has (\d+)", run([0, 0, 1, 2], work)))
     assert 2 * int(rates["host2"]) < int(rates["host0"]), rates
 
@@ -232,6 +244,7 @@ def test_a_host_that_is_cut_off_during_the_probe_is_named(how, tmp_path):
     run([0, 1], work, [3, 3])
 
 
+@pytest.mark.timed
 @isolated
 def test_groups_that_probe_together_find_the_whole_rate():
     def work(comm):
