@@ -124,10 +124,19 @@ def listen(rank, kind, is_main, work):
 @pytest.mark.parametrize("is_main", [False, True])
 @pytest.mark.parametrize("kind", LISTENERS)
 def test_a_listener_hides_no_late_rank(ranks, kind, is_main, backend):
-    def work(rank):
-        listen(rank, kind, is_main, lambda: train(rank, [2]))
+    go = ranks.folder / "go"
 
-    start(ranks, work, HOCKET_TORCH_BACKEND=backend)
+    def work(rank):
+        job.wait_until(go.exists)
+        train(rank, [2])
+
+    def listeners_wait(jobs):
+        return [r["state"] for j in jobs for r in j["ranks"]][1:] == ["waiting"] * 2
+
+    start(ranks, lambda r: listen(r, kind, is_main, lambda: work(r)), HOCKET_TORCH_BACKEND=backend)
+    if is_main:  # it shows as a listener only once another thread makes a later call
+        job.wait_until(lambda: all_jobs(ranks), listeners_wait, interval_s=0.2)
+    go.touch()
     await_late(ranks, [2], "ranks 0-1 have waited")
 
 
