@@ -101,7 +101,8 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
     hki_append_group(tasks->routes, text);
-    if (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)))
+    if (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)) ||
+        (f->silence_us && hki_failure_presence(n) == HKI_REFUSES))
         append_failed_dial(tasks, text);
     const size_t without_path = strlen(text);
     if (tasks->routes->remote && (n->status == HK_TIMEOUT || is_silent(f, n)))
@@ -244,6 +245,10 @@ static hki_presence presence_of_lost(const hki_failure *f, const hki_tasks *task
                                      uint64_t now_us)
 {
     const hki_presence presence = presence_of(tasks, rank, 0, now_us);
+    hki_board *b = hki_routes_board(tasks->routes, rank);
+    /* A host that refuses is reachable, so its other ranks may live. */
+    if (presence == HKI_UNREACHABLE && b->ops->is_refusing && b->ops->is_refusing(b, rank))
+        return HKI_REFUSES;
     if (!f->silence_us && presence == HKI_UNREACHABLE && hki_peer_gone(tasks->routes, rank, now_us))
         return presence;
     return presence_of(tasks, rank, least_silence_us(f), now_us);

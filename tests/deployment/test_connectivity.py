@@ -187,12 +187,17 @@ def test_a_late_rank_that_refuses_connections_has_not_died(first_leaves, build):
         assert ranks.wait() == [0] * 4
 
 
+@pytest.mark.parametrize(
+    ("is_connected", "heartbeat_timeout"), [(False, "off"), (True, "off"), (False, 1)]
+)
 @isolated
-def test_rank_0_tells_a_death_from_a_firewall(build):
+def test_rank_0_tells_a_death_from_a_firewall(is_connected, heartbeat_timeout, build):
+    """A host that refuses is not unreachable, or a shrink would exclude its other ranks too."""
     hosts(3)
-    with job.Job(job.bootstrap_on(0)) as ranks:
+    with job.Job({**job.bootstrap_on(0), "HOCKET_HEARTBEAT_TIMEOUT": heartbeat_timeout}) as ranks:
         script = "print ready", "await_signal", "1:send size=9 peer=2"
         _, sender, victim = start(ranks, build, range(3), *script)
+        job.wait_until(lambda: not is_connected or finished_handshakes(0) == 2)
         victim.signal(signal.SIGKILL)
         victim.wait()
         sender.signal(signal.SIGUSR1)

@@ -69,6 +69,8 @@ typedef struct hki_board_ops {
     bool (*is_reconnecting)(hki_board *, uint32_t rank);
     /* Returns whether rank itself has confirmed that a connection cannot be reopened. */
     bool (*is_disconnected)(hki_board *, uint32_t rank);
+    /* Returns whether rank's port refuses, even if that does not yet prove a loss. */
+    bool (*is_refusing)(hki_board *, uint32_t rank);
     /* Returns whether rank could never be dialed, and has not connected back although it was asked
      * to. Sets `*is_final` if its port refuses, and it has had enough time. */
     bool (*is_blocked)(hki_board *, uint32_t rank, uint64_t now_us, bool *is_final);

@@ -184,9 +184,17 @@ static void leave(hki_board *b)
     hki_free(b);
 }
 
-static const hki_board_ops ops = {entered,  calls, waits, gone,   presence, failed, alarmed,
-                                  bulletin, NULL,  fail,  needed, leave,    NULL,   NULL,
-                                  NULL,     NULL,  NULL,  NULL,   NULL,     NULL,   NULL};
+static const hki_board_ops ops = {.entered = entered,
+                                  .calls = calls,
+                                  .waits = waits,
+                                  .gone = gone,
+                                  .presence = presence,
+                                  .failed = failed,
+                                  .alarmed = alarmed,
+                                  .bulletin = bulletin,
+                                  .fail = fail,
+                                  .needed = needed,
+                                  .leave = leave};
 
 hki_board *hki_control_join_local(const hki_joining *j)
 {

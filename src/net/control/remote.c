@@ -298,6 +298,12 @@ static bool is_reconnecting(hki_board *b, uint32_t rank)
            (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED);
 }
 
+static bool is_refusing(hki_board *b, uint32_t rank)
+{
+    const hki_reachability state = hki_remote_process_of(hki_remote_of(b), rank)->state;
+    return state == HKI_PROCESS_REFUSING || state == HKI_PROCESS_REFUSED;
+}
+
 static bool is_disconnected(hki_board *b, uint32_t rank)
 {
     return hki_remote_of(b)->others[rank].disconnected;
@@ -371,6 +377,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .has_ended = has_ended,
                                   .is_reconnecting = is_reconnecting,
                                   .is_disconnected = is_disconnected,
+                                  .is_refusing = is_refusing,
                                   .is_blocked = hki_remote_is_blocked,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
