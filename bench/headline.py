@@ -131,7 +131,7 @@ def figures() -> str:
     *_, (_, _, _, with_cores) = cells_of("cores-step")
     note = (
         "DDP and FSDP2 are [training steps](docs/benchmarks.md#training-steps) of two models, on "
-        "two ranks with one Xeon core each. Batches above 128 or 256 tokens per rank gain less. "
+        "two ranks with one core each. Batches above 128 or 256 tokens per rank gain less. "
         "With eight emulated cores per rank, DDP with `HOCKET_OPTIMIZE` "
         f"[gains {value(with_cores):.1f}](docs/benchmarks.md#worker-threads). On one host, "
         "hand-tuned Gloo gets most of that variable's gain. The last row has named "
