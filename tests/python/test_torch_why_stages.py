@@ -4,6 +4,7 @@
 import functools
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -58,6 +59,18 @@ def test_ranks_never_reach_the_store(job, present):
     time.sleep(1)  # the record of a killed rank ends at its last update
     job.kill()
     expect("late", missing, "to join init_process_group of 3 ranks")
+
+
+@pytest.mark.slow
+def test_the_wait_to_join_includes_the_time_before_the_bootstrap(job):
+    def ask():
+        return subprocess.run([hocket_command(), "why"], capture_output=True, text=True).stdout
+
+    start(job, [0, 2])
+    wait_until(ask, lambda text: text.count(" starting ") == 2)
+    time.sleep(2.5)
+    text = ask()
+    assert float(re.search(r"has waited ([\d.]+) s", text)[1]) >= 2.4, text
 
 
 def test_a_rank_that_fails_to_join_is_not_late(job, monkeypatch):

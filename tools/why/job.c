@@ -272,9 +272,8 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
 
 uint64_t flight_starting_ns(const hk_flight *f)
 {
-    const uint64_t ns = !f                       ? 0
-                        : f->header.bootstrap_ns ? f->header.bootstrap_ns
-                                                 : f->header.stage_ns;
+    /* A framework's stage includes the bootstrap. */
+    const uint64_t ns = !f ? 0 : f->header.stage_ns ? f->header.stage_ns : f->header.bootstrap_ns;
     return ns && f->now_ns > ns ? f->now_ns - ns : 0;
 }
 
