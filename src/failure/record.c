@@ -62,6 +62,15 @@ static bool has_only_side_waits(const hki_tasks *tasks)
     return !t;
 }
 
+/* A peer may destroy the group on which a thread listens, and the program goes on. */
+static bool ends_listener(const hki_failure *f, const hki_tasks *tasks)
+{
+    const hk_flight_comm *wait = tasks->record.entry;
+    return f->report.status == HK_PEER_LEFT && tasks->record.waiter &&
+           (wait->side == HK_FLIGHT_LISTENS || wait->side == HK_FLIGHT_MAY_LISTEN) &&
+           wait->waiter != (uint32_t)tasks->engine->recorder.record->header.pid;
+}
+
 void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
 {
     const hki_failure_report *report = &f->report;
@@ -69,7 +78,7 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
     tasks->record.entry->failed = 1;
     /* Programs also abort idle communicators, just to avoid waiting in hk_comm_destroy. */
     if (header->failure.status || (report->status == HK_ABORTED && !tasks->first)) return;
-    if (f->has_left && has_only_side_waits(tasks)) return; /* such as a listener's */
+    if ((f->has_left || ends_listener(f, tasks)) && has_only_side_waits(tasks)) return;
 
     hk_flight_failure out = {.comm = (uint32_t)(tasks->routes->shape.uid >> 32),
                              .at_ns = hki_now_ns(),

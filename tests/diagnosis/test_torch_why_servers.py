@@ -353,3 +353,31 @@ def test_the_job_comes_before_its_background_processes(ranks):
     ranks.processes[0].wait()
     answer = ranks.ask("why")
     assert answer["cause"] == "died" and f"pid {pids[1]})" in answer["summary"]
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("backend", ["native", "python"])
+@pytest.mark.parametrize("kind", ["broadcast", "recv", "irecv", "barrier", "all_gather"])
+def test_a_listener_whose_group_is_destroyed_hides_no_late_rank(ranks, kind, backend):
+    def listen_until_error(rank, group):
+        with pytest.raises(RuntimeError, match="has left"):
+            LISTENERS[kind](group)
+        (ranks.folder / f"failed{rank}").touch()
+
+    def work(rank):
+        commands = dist.new_group()
+        if rank:
+            in_thread(listen_until_error, rank, commands)
+        train(rank)
+        job.wait_until((ranks.folder / "go").exists)
+        if not rank:
+            dist.destroy_process_group(commands)
+        del commands  # as on Gloo, a group closes with its last reference
+        job.wait_until(lambda: len(list(ranks.folder.glob("failed*"))) == 2)
+        train(rank, [2], steps=0)
+
+    start(ranks, work, HOCKET_TORCH_BACKEND=backend)
+    job.wait_until(lambda: ranks.ask("why"), lambda a: a and "listens" in a["advice"])
+    (ranks.folder / "go").touch()
+    await_late(ranks, [2], "ranks 0-1 have waited")

@@ -18,13 +18,27 @@ static int precedence(const flight_job *job, const hk_flight *failed)
     return f->status == HK_PEER_LEFT ? 3 : 2;
 }
 
+/* A rank that destroys a group learns of the calls that wait in it, but not that they only listen.
+ * The listeners' ranks record no failure then. */
+static bool has_ended_listeners(const flight_job *job, const flight_rank *leaver)
+{
+    const hk_flight_failure *f = &leaver->record->header.failure;
+    if (f->status != HK_PEER_LEFT || f->culprit.token != leaver->token) return false;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight_comm *wait = flight_rank_comm(r, f->comm);
+        if (wait && wait->failed && wait->side && r->record->header.failure.comm != f->comm)
+            return true;
+    }
+    return false;
+}
+
 const hk_flight *cause_first_failed(const flight_job *job)
 {
     const hk_flight *first = NULL;
     uint64_t first_ns = 0;
     for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const hk_flight *f = r->record;
-        if (!flight_rank_failure(r)) continue;
+        if (!flight_rank_failure(r) || has_ended_listeners(job, r)) continue;
         const uint64_t ns = flight_unix_ns(f, f->header.failure.at_ns);
         const int order = first ? precedence(job, f) - precedence(job, first) : -1;
         if (order > 0 || (order == 0 && ns >= first_ns)) continue;
