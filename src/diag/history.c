@@ -38,11 +38,11 @@ static double priority(const hki_flight_record *r, uint64_t first_ns, uint64_t l
     return (double)(last_ns - first_ns) / (double)(age_ns + HK_FLIGHT_LONG_WAIT_NS);
 }
 
-void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait)
+void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait, uint64_t calls_before)
 {
     const uint64_t now_ns = wait->checked_ns, calls = r->header.now.calls;
     const bool holds_up = hki_op_is_collective(wait->call.signature.op) ||
-                          (wait->awaited && calls <= wait->calls + HK_FLIGHT_FEW_CALLS);
+                          (wait->awaited && calls <= calls_before + HK_FLIGHT_FEW_CALLS);
     if (wait->side == HK_FLIGHT_LISTENS) return;
     if (!holds_up || now_ns < wait->call.begin_ns + HK_FLIGHT_LONG_WAIT_NS) return;
     hk_flight_comm *entry = r->history.waits;

@@ -5,8 +5,8 @@
 
 #include "diag/recorder.h"
 
-/* Adds or updates a wait, if it is long. */
-void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *);
+/* Adds or updates a wait, if it is long. `calls_before` is the call counter at its begin. */
+void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *, uint64_t calls_before);
 /* Adds a sample, or extends the one with the same line and calls. That one's activity changes only
  * if `is_repeated`: a blocked thread also runs for a moment, as when a signal wakes it. */
 void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *, uint32_t thread,

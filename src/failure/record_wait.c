@@ -76,6 +76,20 @@ static void begin_wait(hki_tasks *tasks, const hk_request *t, uint64_t offset_us
     memcpy(&entry->call.signature, t->signature, sizeof entry->call.signature);
     entry->calls = tasks->engine->recorder.record->header.now.calls;
     tasks->record.waiter = t;
+    tasks->record.polled_calls = 0;
+}
+
+/* A send or receive that is polled between other calls holds up the program only after the last. */
+static void restart_polled_wait(hki_tasks *tasks, bool is_blocked, uint64_t now_ns)
+{
+    hki_comm_record *record = &tasks->record;
+    const uint64_t calls = tasks->engine->recorder.record->header.now.calls;
+    if (!is_blocked && !record->polled_calls) record->polled_calls = record->entry->calls;
+    if (!record->polled_calls || calls == record->polled_calls ||
+        calls <= record->entry->calls + HK_FLIGHT_FEW_CALLS)
+        return;
+    record->polled_calls = calls;
+    record->entry->call.begin_ns = now_ns - WAIT_US * 1000;
 }
 
 static void describe_wait(hk_status_entry *s, const hk_request *t, uint32_t rank,
@@ -129,10 +143,13 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     entry->peer_entered = detail.late.entered;
     entry->awaited = awaited;
     hki_callers_describe(&tasks->engine->recorder, entry, t->record.waiter, t->record.number);
+    if (awaited && t->kind != HKI_TASK_COLLECTIVE)
+        restart_polled_wait(tasks, awaited_us(t, now_us) == HKI_AWAITED_NOW, now_ns);
     entry->waits_for_gpu = hki_payload_wait_reason(t) != HKI_NO_LOCAL_WAIT;
     entry->checked_ns = now_ns;
     describe_wait(&entry->status, t, rank, f->clock_offset_us);
-    hki_history_add_wait(tasks->engine->recorder.record, entry);
+    hki_history_add_wait(tasks->engine->recorder.record, entry,
+                         hki_max(entry->calls, tasks->record.polled_calls));
     if (tasks->record.legacy && awaited)
         memcpy(tasks->record.legacy, &entry->status, offsetof(hk_status_entry, uid));
 }

@@ -92,7 +92,7 @@ HK_API void hk_tool_flight_creation(hk_flight_creation *c, int is_over, const ch
     if (entry) {
         entry->checked_ns = hki_now_ns();
         hki_recorder_update(r, entry->checked_ns);
-        hki_history_add_wait(r->record, entry);
+        hki_history_add_wait(r->record, entry, entry->calls);
     }
     if (entry && is_over) {
         entry->failed = timeout && !r->record->header.failure.status;

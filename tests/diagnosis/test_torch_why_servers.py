@@ -381,3 +381,54 @@ def test_a_listener_whose_group_is_destroyed_hides_no_late_rank(ranks, kind, bac
     job.wait_until(lambda: ranks.ask("why"), lambda a: a and "listens" in a["advice"])
     (ranks.folder / "go").touch()
     await_late(ranks, [2], "ranks 0-1 have waited")
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("backend", ["native", "python"])
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+def test_polled_receives_of_an_ended_job_are_no_cycle(ranks, ending, backend):
+    def loop(rank):
+        posted = dist.irecv(torch.zeros(1), (rank + 1) % 3)
+        begin = time.monotonic()
+        while not posted.is_completed():
+            dist.all_reduce(torch.ones(1))
+            time.sleep(0.03)
+            if time.monotonic() > begin + 2:
+                (ranks.folder / f"ready{rank}").touch()
+
+    def work(rank):
+        listen(rank, "barrier", False, lambda: loop(rank))
+
+    start(ranks, work, HOCKET_TORCH_BACKEND=backend)
+    job.wait_until(lambda: len(list(ranks.folder.glob("ready*"))) == 3)
+    for each in signal.SIGSTOP, ending, signal.SIGCONT:
+        for process in ranks.processes:
+            process.signal(each)
+    ranks.wait()
+    answer = ranks.ask("why")
+    assert answer["cause"] in ("none", "died"), answer["summary"]
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("backend", ["native", "python"])
+@pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
+def test_a_wait_for_a_polled_receive_is_a_hang(ranks, ending, backend):
+    def work(rank):
+        posted = rank < 2 and dist.irecv(torch.zeros(1), rank + 1)
+        for _ in range(20):
+            assert not (posted and posted.is_completed())
+            dist.all_reduce(torch.ones(1))
+            time.sleep(0.03)
+        posted.wait() if posted else stuck()
+
+    start(ranks, work, HOCKET_TORCH_BACKEND=backend)
+    await_late(ranks, [2])
+    job.wait_until(lambda: ranks.ask("why")["ranks"][1]["waited_seconds"] > 3)
+    for each in signal.SIGSTOP, ending, signal.SIGCONT:
+        for process in ranks.processes:
+            process.signal(each)
+    ranks.wait()
+    answer = ranks.ask("why")
+    assert (answer["cause"], answer["culprits"]) == ("late", [2]), answer["summary"]
