@@ -121,6 +121,8 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     bool awaited;
     const hk_request *t = blocking_task(tasks, now_us, &awaited);
     if (!t || !t->signature || !t->issued_us || now_us < t->issued_us + us) return;
+    /* A receive that is only posted must not replace the wait that failed. */
+    if (!awaited && hki_has_failed(tasks) && tasks->record.waiter != t) return;
 
     const hki_routes *routes = tasks->routes;
     const uint32_t rank = hki_failure_waited_for(t);

@@ -432,3 +432,27 @@ def test_a_wait_for_a_polled_receive_is_a_hang(ranks, ending, backend):
     ranks.wait()
     answer = ranks.ask("why")
     assert (answer["cause"], answer["culprits"]) == ("late", [2]), answer["summary"]
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(1)
+@pytest.mark.parametrize("backend", ["native", "python"])
+def test_a_posted_receive_does_not_replace_the_wait_that_failed(ranks, backend):
+    def work(rank):
+        group = dist.new_group(timeout=timedelta(seconds=2 if rank == 1 else 60))
+        posted = rank == 0 and dist.irecv(torch.zeros(1), 2, group)
+        train(rank, group=group)
+        with pytest.raises(RuntimeError) if rank < 2 else contextlib.nullcontext():
+            if rank == 0:
+                dist.send(torch.zeros(50_000), 1, group, tag=1)
+            if rank == 1:
+                dist.recv(torch.zeros(50_000), 0, group, tag=2)
+        time.sleep(0.3)
+        (ranks.folder / f"done{rank}").touch()
+        stuck()
+        del posted
+
+    start(ranks, work, HOCKET_TORCH_BACKEND=backend)
+    job.wait_until(lambda: len(list(ranks.folder.glob("done*"))) == 3)
+    answer = ranks.ask("why")
+    assert answer["cause"] == "different_call", answer["summary"]
