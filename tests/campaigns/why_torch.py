@@ -89,7 +89,7 @@ def listen(call: str, group: Any) -> None:
 class Rank:
     def __init__(self, fault: Fault, position: Path) -> None:
         self.fault, self.position = fault, os.open(position, os.O_WRONLY)
-        self.lines = lines = fault.scripts[dist.get_rank()]
+        self.lines = fault.scripts[dist.get_rank()]
         everyone = list(range(dist.get_world_size()))
         world = dist.group.WORLD if fault.groups == "derived" else self.new_group("world", everyone)
         self.groups = {script.WORLD: world}
@@ -97,7 +97,7 @@ class Rank:
         self.works: dict[int, list[Any]] = {script.NONBLOCKING: [], script.BACKGROUND: []}
         self.lingers = False
         self.deferred: list[int] = []
-        if any(line.name == "ddp" for line in lines):
+        if any(line.name == "ddp" for lines in fault.scripts for line in lines):
             layers = torch.nn.Sequential(*(torch.nn.Linear(WIDTH, WIDTH) for _ in range(4)))
             layers[1].weight.register_hook(lambda _: self.run_deferred())
             self.model = torch.nn.parallel.DistributedDataParallel(
