@@ -456,3 +456,29 @@ def test_a_posted_receive_does_not_replace_the_wait_that_failed(ranks, backend):
     job.wait_until(lambda: len(list(ranks.folder.glob("done*"))) == 3)
     answer = ranks.ask("why")
     assert answer["cause"] == "different_call", answer["summary"]
+
+
+@pytest.mark.slow
+def test_a_rank_that_dies_after_its_timeout_is_not_the_cause(ranks):
+    """Rank 2 is stopped, so that it is asked before it notices the death."""
+
+    def work(rank):
+        first, second = dist.new_group([0, 1]), dist.new_group([0, 2])
+        if rank == 0:
+            job.wait_until((ranks.folder / "go").exists)
+            first.set_timeout(timedelta(seconds=2))
+            with contextlib.suppress(RuntimeError):
+                dist.all_reduce(torch.ones(1), group=first)
+            signal.raise_signal(signal.SIGKILL)
+        stuck() if rank == 1 else dist.all_reduce(torch.ones(1), group=second)
+
+    def waited(answer):
+        return answer and len(answer["ranks"]) == 3 and answer["ranks"][2]["waited_seconds"] > 1
+
+    start(ranks, work)
+    job.wait_until(lambda: ranks.ask("why"), waited)
+    ranks.processes[2].signal(signal.SIGSTOP)
+    (ranks.folder / "go").touch()
+    ranks.processes[0].wait()
+    answer = ranks.ask("why")
+    assert (answer["cause"], answer["culprits"]) == ("late", [1]), answer["summary"]

@@ -209,6 +209,12 @@ static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_c
     return true;
 }
 
+static bool has_timed_out(const flight_rank *r)
+{
+    const hk_flight_failure *f = flight_rank_failure(r);
+    return f && f->status == HK_TIMEOUT;
+}
+
 /* Returns the cause if an edge ends at rank i, and FOUND_NOTHING if it leads further. */
 static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
                                 const hk_flight_comm *wait, wait_edge edge, size_t i)
@@ -217,8 +223,9 @@ static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
     if (r->state == HK_FLIGHT_STOPPED) return FOUND_STOPPED;
     if (r->state == HK_FLIGHT_UNREACHABLE) return FOUND_UNREACHABLE;
     /* A waiter notices a death within a second. If it did not, the rank ended after the hang. */
-    const bool ended_later = (wait->failed || !flight_rank_lives(waiter)) &&
-                             (g->timed_out || flight_waited_ns(waiter, wait) >= CAUSE_HANG_NS);
+    const bool ended_later = has_timed_out(r) ||
+                             ((wait->failed || !flight_rank_lives(waiter)) &&
+                              (g->timed_out || flight_waited_ns(waiter, wait) >= CAUSE_HANG_NS));
     if (r->state == HK_FLIGHT_DEAD && !ended_later) return FOUND_DEATH;
     if (flight_rank_waits_for_gpu(r) && waiter != r) return FOUND_LATE;
     if (edge != EDGE_ABSENT || is_blocked(g, r, awaited_thread(waiter, wait, r)))
