@@ -19,7 +19,8 @@
 static bool all_told(void *arg)
 {
     hk_comm *comm = arg;
-    return comm->failure.has_left || hki_routes_fail(&comm->routes, &comm->failure.report);
+    const hki_failure_report *n = &comm->failure.report;
+    return comm->failure.has_left || hki_routes_fail(&comm->routes, n, hki_failure_is_death(n));
 }
 
 static bool drained(void *arg)

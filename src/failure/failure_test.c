@@ -83,7 +83,7 @@ static bool failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     return n->status;
 }
 
-static bool take_report(hki_board *b, const hki_failure_report *n)
+static bool take_report(hki_board *b, const hki_failure_report *n, bool is_death)
 {
     others.told = *n;
     return true;

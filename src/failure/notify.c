@@ -181,7 +181,7 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     if (f->has_left)
         hki_routes_leave(tasks->routes);
     else
-        hki_routes_fail(tasks->routes, n);
+        hki_routes_fail(tasks->routes, n, hki_failure_is_death(n));
     (keeps_p2p ? hki_tasks_fail_collectives : hki_tasks_fail)(tasks, (hk_status)f->report.status);
     tasks->engine->progress++;
     hki_engine_wake(tasks->engine);

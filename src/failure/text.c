@@ -38,6 +38,12 @@ hki_presence hki_failure_presence(const hki_failure_report *report)
     return (hki_presence)detail.lost.presence;
 }
 
+bool hki_failure_is_death(const hki_failure_report *report)
+{
+    const hki_presence presence = hki_failure_presence(report);
+    return presence == HKI_DIED || presence == HKI_REFUSES || presence == HKI_EXITED;
+}
+
 bool hki_failure_is_stall(const hki_failure_report *report)
 {
     const hki_presence presence = hki_failure_presence(report);

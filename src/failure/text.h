@@ -87,6 +87,7 @@ bool hki_failure_reason(const hki_failure_report *, char out[HKI_REASON]);
 uint32_t hki_failure_reporter(const hki_failure_report *);
 /* Returns what that rank saw of a lost or late one. */
 hki_presence hki_failure_presence(const hki_failure_report *);
+bool hki_failure_is_death(const hki_failure_report *);
 /* Returns whether the culprit was stopped or late, and not dead or unreachable. */
 bool hki_failure_is_stall(const hki_failure_report *);
 /* "all_reduce #812 f32[1000] sum", "broadcast #3 f32[5] root 1"; without the number if seq is 0 */

@@ -117,7 +117,7 @@ static void a_side_that_breaks_breaks_the_whole(void **state)
     assert_int_equal(w.other[2]->ops->reserve(w.other[2], &o, &places), HKI_GO);
     w.other[2]->ops->commit(w.other[2], &o);
     assert_int_equal(mux->ops->peek(mux, 2, &m), HKI_GO);
-    (w.board[2]->ops->fail)(w.board[2], &(hki_failure_report){.status = HK_TIMEOUT});
+    (w.board[2]->ops->fail)(w.board[2], &(hki_failure_report){.status = HK_TIMEOUT}, false);
     mux->ops->release(mux, 2);
     assert_int_equal(mux->status, HK_ABORTED);
     assert_int_equal(mux->culprit, 2);

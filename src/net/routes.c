@@ -130,11 +130,11 @@ void hki_routes_free(hki_routes *r)
     r->local = NULL;
 }
 
-bool hki_routes_fail(const hki_routes *r, const hki_failure_report *n)
+bool hki_routes_fail(const hki_routes *r, const hki_failure_report *n, bool is_death)
 {
     HKI_ASSERT(hki_failure_report_valid(n, r->shape.ranks)); /* others ignore what is not */
-    const bool told = r->local->ops->fail(r->local, n);
-    return (!r->remote || r->remote->ops->fail(r->remote, n)) && told;
+    const bool told = r->local->ops->fail(r->local, n, is_death);
+    return (!r->remote || r->remote->ops->fail(r->remote, n, is_death)) && told;
 }
 
 void hki_routes_leave(const hki_routes *r)

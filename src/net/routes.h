@@ -95,7 +95,7 @@ static inline uint64_t hki_peer_waits(const hki_routes *r, uint32_t rank, uint64
 }
 
 /* These ask all boards, as hki_board_ops says. */
-bool hki_routes_fail(const hki_routes *, const hki_failure_report *);
+bool hki_routes_fail(const hki_routes *, const hki_failure_report *, bool is_death);
 bool hki_routes_failed(const hki_routes *, hki_failure_report *, uint64_t now_us);
 bool hki_routes_alarmed(const hki_routes *);
 

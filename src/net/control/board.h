@@ -51,8 +51,9 @@ typedef struct hki_board_ops {
     void (*tell_wait)(hki_board *, uint32_t waiting_for, uint64_t now_us);
     /* Tells every rank why the communicator broke here; only the first failure report counts.
      * Returns true once each was told or is gone; repeated calls try harder. From the first call on
-     * the buffers of calls are their callers' again. */
-    bool (*fail)(hki_board *, const hki_failure_report *);
+     * the buffers of calls are their callers' again. `is_death`: the report says that its culprit's
+     * process has ended. */
+    bool (*fail)(hki_board *, const hki_failure_report *, bool is_death);
     /* Does a rank still read what this one has in memory? Then it should not leave yet. */
     bool (*needed)(hki_board *);
     /* Says goodbye and frees the board, whose ports are closed. */

@@ -124,16 +124,29 @@ static void a_report_redials_a_peer_that_has_exited(void **state)
     close_rank(1);
     while (link->fd >= 0)
         w.end[0]->ops->progress(w.end[0]);
-    for (int turns = 0; !hki_remote_fail(w.board[0], &report); turns++, usleep(1000)) {
+    for (int turns = 0; !hki_remote_fail(w.board[0], &report, false); turns++, usleep(1000)) {
         assert_in_range(turns, 0, 5000);
         w.end[0]->ops->progress(w.end[0]);
     }
     assert_true(hki_remote_refused_us(remote, 1));
 }
 
+static void a_report_of_a_death_does_not_wait_for_the_dead_rank(void **state)
+{
+    const hki_failure_report report = {.status = HK_PEER_LOST, .culprit = 1};
+    hki_remote *remote = hki_remote_of(w.board[0]);
+    for (uint32_t r = 2; r < RANKS; r++)
+        remote->others[r].left = true;
+    hki_remote_process_of(remote, 1)->state = HKI_PROCESS_REFUSING;
+    assert_false(hki_remote_fail(w.board[0], &report, false)); /* it may be behind a firewall */
+    assert_true(hki_remote_fail(w.board[0], &report, true));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test_setup_teardown(a_report_of_a_death_does_not_wait_for_the_dead_rank,
+                                        open_ranks, close_ranks),
         cmocka_unit_test_setup_teardown(a_report_redials_a_peer_that_has_exited, open_ranks,
                                         close_ranks),
         cmocka_unit_test_setup_teardown(a_straggler_is_not_flooded, open_ranks, close_ranks),

@@ -63,7 +63,7 @@ static void test_an_abort_fails_one_group(void **state)
     hki_failure_report report;
     join_group(&g, 0, UID + 1);
     join_group(&g, 1, UID + 1);
-    UNTIL((g.board[0]->ops->fail)(g.board[0], &aborted));
+    UNTIL((g.board[0]->ops->fail)(g.board[0], &aborted, false));
     UNTIL(has_failed(&g, 1, &report));
     assert_memory_equal(&report, &aborted, sizeof report);
     leave_group(&g);
@@ -79,7 +79,7 @@ static void test_a_report_may_overtake_the_creation_of_its_group(void **state)
     static test_group g;
     hki_failure_report report;
     join_group(&g, 0, UID + 1);
-    UNTIL((g.board[0]->ops->fail)(g.board[0], &aborted));
+    UNTIL((g.board[0]->ops->fail)(g.board[0], &aborted, false));
     UNTIL(remote(1)->job->nearly);
     join_group(&g, 1, UID + 1);
     assert_true(has_failed(&g, 1, &report));

@@ -146,7 +146,7 @@ static void ring(const hki_shm_area *a)
     }
 }
 
-static bool fail(hki_board *b, const hki_failure_report *n)
+static bool fail(hki_board *b, const hki_failure_report *n, bool is_death)
 {
     const hki_shm_area *a = area_of(b);
     if (atomic_load(&b->bulletin->state) != HKI_RANK_LIVE) {

@@ -197,7 +197,7 @@ void hki_remote_record_exit(const hki_link *, bool announced, uint8_t code);
 void hki_remote_send_counts(hki_remote *, uint64_t now_us);
 /* Returns false if the frame is invalid. */
 bool hki_remote_on_reset(hki_remote *, uint32_t rank, const hki_link *, const hki_frame *);
-bool hki_remote_fail(hki_board *, const hki_failure_report *);
+bool hki_remote_fail(hki_board *, const hki_failure_report *, bool is_death);
 bool hki_remote_failed(hki_board *, hki_failure_report *, uint64_t now_us);
 
 #endif

@@ -211,7 +211,7 @@ static bool is_unreachable(const hki_remote *c, uint32_t rank)
     return l && l->state == HKI_DIALING && hki_now_us() > l->created_us + HKI_REPORT_US;
 }
 
-bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
+bool hki_remote_fail(hki_board *b, const hki_failure_report *n, bool is_death)
 {
     hki_remote *c = hki_remote_of(b);
     const bool again = c->tcp.failed;
@@ -229,6 +229,8 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n)
         if (c->others[r].left || c->others[r].lost_us || hki_remote_refused_us(c, r) ||
             has_been_told(c, r))
             continue;
+        /* Rank 0 may have left, and cannot confirm that no firewall causes the refusals. */
+        if (is_death && r == n->culprit && b->ops->is_refusing(b, r)) continue;
         if (again) hki_remote_dial(c, r); /* a link in the middle of a message may not carry it */
         all &= is_unreachable(c, r);
     }

@@ -33,7 +33,7 @@ static int close_all(void **state)
 static hki_shm_area *area_of(uint32_t rank) { return w.board[rank]->context; }
 static void break_rank(uint32_t rank, const hki_failure_report *why)
 {
-    assert_true((w.board[rank]->ops->fail)(w.board[rank], why));
+    assert_true((w.board[rank]->ops->fail)(w.board[rank], why, false));
 }
 static bool needed(uint32_t rank) { return w.board[rank]->ops->needed(w.board[rank]); }
 

@@ -101,7 +101,7 @@ static inline void update_peers(void)
 
 static inline bool break_rank(uint32_t r, const hki_failure_report *why)
 {
-    return (w.board[r]->ops->fail)(w.board[r], why);
+    return (w.board[r]->ops->fail)(w.board[r], why, false);
 }
 
 static inline bool hears(uint32_t r, hki_failure_report *n, uint64_t now_us)

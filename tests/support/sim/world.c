@@ -246,7 +246,7 @@ static bool alarmed(hki_board *b)
     return failed(b, &n, 0);
 }
 
-static bool fail(hki_board *b, const hki_failure_report *n)
+static bool fail(hki_board *b, const hki_failure_report *n, bool is_death)
 {
     const hki_world_rank *k = rank_of(b);
     char text[HKI_TEXT];
