@@ -115,6 +115,7 @@ class Routes(ctypes.Structure):
         ("round_trip_us", ctypes.c_uint32),
         ("has_high_latency", ctypes.c_uint32),
         ("is_loopback", ctypes.c_uint32),
+        ("sums_span_hosts", ctypes.c_uint32),
     ]
 
 
@@ -133,6 +134,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
     "hk_tool_available_bytes": (c_uint64, []),
     "hk_tool_routes_read": (None, [_P, _P]),
+    "hk_tool_set_parent": (_I, [_P, _P, _P]),
     "hk_tool_host_of": (c_int, [_P, c_int]),
     "hk_tool_site_of": (ctypes.c_uint32, [_P, c_int, _P]),
     "hk_tool_codec": (c_char_p, [_P, c_char_p, c_char_p, _P]),

@@ -8,10 +8,21 @@ enum { MAX_SPAN = 64 }; /* the smallest slot holds a cache line of so many block
 
 /* ---- Which algorithms match */
 
+static const hki_layout *reference_layout(const hki_call *c)
+{
+    const hki_layout *model = hki_call_model(c);
+    return model ? model : c->layout;
+}
+
+static const hki_layout *hosts_of(const hki_call *c)
+{
+    return hki_layout_outermost(reference_layout(c));
+}
+
 static bool has_host_operands(const hki_algo *a, const hki_call *c)
 {
     return (a->traits & HKI_BY_HOST) && a->order != HKI_ORDER_CHAIN &&
-           hki_layout_hierarchical(c->layout);
+           hki_layout_hierarchical(hosts_of(c));
 }
 
 static bool depends_on_owner(const hki_algo *a)
@@ -23,18 +34,18 @@ static bool depends_on_owner(const hki_algo *a)
 static bool may_nest(const hki_layout *l)
 {
     for (hki_level i = 0; i < HKI_LEVELS; i++)
-        if (hki_layout_has_level(l, i) && l->level[i]->most >= HKI_LAYOUT_GROUP) return true;
+        if (hki_layout_nests(l, i) && l->level[i] != hki_layout_outermost(l)) return true;
     return false;
 }
 
 static bool is_nested(const hki_algo *a, const hki_call *c)
 {
-    return depends_on_owner(a) && has_host_operands(a, c) && may_nest(c->layout);
+    return depends_on_owner(a) && has_host_operands(a, c) && may_nest(reference_layout(c));
 }
 
 static bool has_two_operands(const hki_algo *a, const hki_call *c)
 {
-    return has_host_operands(a, c) && c->layout->hosts == 2 && !is_nested(a, c);
+    return has_host_operands(a, c) && hosts_of(c)->hosts == 2 && !is_nested(a, c);
 }
 
 bool hki_order_is_nested(const hki_call *c) { return is_nested(c->reference, c); }
@@ -43,12 +54,28 @@ uint32_t hki_order_parts(const hki_call *c)
 {
     const hki_algo *a = c->reference;
     if (c->op != HKI_ALL_REDUCE || !depends_on_owner(a) || has_two_operands(a, c)) return 0;
-    return a->parts ? a->parts(c) : c->ranks;
+    hki_call modeled = *c;
+    modeled.layout = reference_layout(c);
+    return a->parts ? a->parts(&modeled) : c->ranks;
+}
+
+/* Returns whether a plan for the call's own layout can give the bits of one for its model. */
+static bool follows_model(const hki_algo *a, const hki_call *c)
+{
+    const hki_algo *reference = c->reference;
+    if (a->traits & HKI_BY_HOST) return false;
+    if (a == reference) return true;
+    if (a->order != HKI_ORDER_ANY || !reference->order || reference->order == HKI_ORDER_CHAIN ||
+        !c->red.commutes || hki_order_is_nested(c))
+        return false;
+    const uint32_t parts = hki_order_parts(c);
+    return a->span == HKI_SPAN_VECTOR ? parts <= MAX_SPAN : !parts || parts == c->ranks;
 }
 
 bool hki_order_matches(const hki_algo *a, const hki_call *c)
 {
     const hki_algo *reference = c->reference;
+    if (reference && hki_call_model(c)) return follows_model(a, c);
     if (!reference || a == reference) return true;
     /* With a codec, the owners of the parts decide which values are rounded. */
     if (c->codec || !a->order || !reference->order) return false;
@@ -88,9 +115,13 @@ static hki_slice reduce_pair(summation *s, hki_slice left, hki_slice right)
 
 static void by_ring(summation *s, uint32_t owner)
 {
-    hki_slice sum = s->src[(owner + 1) % s->n];
-    for (uint32_t i = 2; i <= s->n; i++)
-        sum = reduce_pair(s, sum, s->src[(owner + i) % s->n]);
+    hki_slice terms[s->n];
+    for (uint32_t i = 0; i < s->n; i++)
+        terms[i] = s->src[(owner + 1 + i) % s->n];
+    /* One step rounds wider types as the ring does. */
+    const uint32_t more = hki_dtype_size(s->plan->call.dtype) < sizeof(float) ? 1 : s->n - 1;
+    for (uint32_t i = 0; i + 1 < s->n; i += more)
+        terms[i + more] = reduce(s, terms + i, more + 1);
 }
 
 /* Returns what the rank at `distance` before the owner has after so many rounds. */
@@ -159,16 +190,36 @@ static void by_chain(summation *s)
 static uint32_t owner_of(const hki_call *c, uint32_t block, uint32_t operands)
 {
     const bool by_host = has_host_operands(c->reference, c);
-    if (c->op != HKI_ALL_REDUCE) return by_host ? c->layout->host[c->rank] : c->rank;
+    const hki_layout *l = hosts_of(c);
+    if (c->op != HKI_ALL_REDUCE) return by_host ? l->host[c->rank] : c->rank;
     const uint32_t part = block / (uint32_t)hki_max(c->subparts, 1);
-    const bool by_rank = by_host && c->layout->equal && c->reference->order == HKI_ORDER_RING;
-    return by_rank ? c->layout->host[part] : part % operands;
+    const bool by_rank = by_host && l->equal && c->reference->order == HKI_ORDER_RING;
+    return by_rank ? l->host[part] : part % operands;
+}
+
+/* Replaces the ranks' inputs with the sums of the model's hosts. */
+static void sum_hosts(summation *s, const hki_layout *l, hki_slice *sums)
+{
+    hki_slice terms[l->most];
+    for (uint32_t h = 0; h < l->hosts; h++) {
+        const uint32_t n = l->first[h + 1] - l->first[h];
+        HKI_ASSERT(n > 0);
+        for (uint32_t i = 0; i < n; i++)
+            terms[i] = s->src[hki_layout_member(l, h, i)];
+        sums[h] = reduce(s, terms, n);
+    }
+    s->src = sums;
+    s->n = l->hosts;
 }
 
 static void reduce_part(hki_plan *p, hki_slice dst, const hki_slice *src, uint32_t n)
 {
     const hki_call *c = &p->call;
     summation s = {p, dst, src, n, n};
+    hki_slice sums[n];
+    if (c->reference && hki_call_model(c) && has_host_operands(c->reference, c))
+        sum_hosts(&s, hosts_of(c), sums);
+    n = s.n;
     switch (c->reference && n > 2 ? c->reference->order : HKI_ORDER_ANY) {
     case HKI_ORDER_RING:
         by_ring(&s, owner_of(c, dst.first, n));
@@ -192,7 +243,7 @@ static void reduce_part(hki_plan *p, hki_slice dst, const hki_slice *src, uint32
         by_chain(&s);
         break;
     default:
-        hki_plan_reduce(p, dst, src, n);
+        hki_plan_reduce(p, dst, s.src, n);
     }
 }
 

@@ -7,7 +7,10 @@
  * Measurements select only among algorithms with the same bits. The reference is the algorithm that
  * the rules give without measurements. One order for all algorithms would be simpler, but would
  * rule out rings and trees on a LAN. Limit: a call with a codec always takes the reference, because
- * the owner of a part does not quantize its own contribution. */
+ * the owner of a part does not quantize its own contribution.
+ *
+ * A group on one host uses this to sum in the order of its model (plan/siblings.h). The reference
+ * is then the choice for that layout, and the operands are always the ranks' inputs. */
 #ifndef HKI_ORDER_H
 #define HKI_ORDER_H
 

@@ -136,7 +136,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
     }
     if (!status) status = make_comm(comm, &h, &s, error);
     if (!status && parent) hki_comm_abort_with(*comm, &parent->tasks.aborted);
-    if (!status) status = hki_links_find(*comm, &h, error);
+    if (!status) status = hki_links_find(*comm, &h, parent != NULL, error);
     if (status) {
         if (*comm) hki_comm_destroy(*comm);
         *comm = NULL;

@@ -118,6 +118,7 @@ static void free_last(hk_comm *comm)
     hki_peer_block_put(comm->engine, comm->peer_block);
     hki_free(comm->layout);
     hki_free(comm->old_layout);
+    hki_free(comm->model);
     hki_free(comm);
 }
 
@@ -256,8 +257,10 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     hki_fence_choose(e, (uint32_t)hki_max(ranks, hki_launch_ranks()), leaves_host);
     if (rank == 0 && !e->pollers) warn_ignored_settings(); /* once in a process */
     hk_status status = HK_NO_MEMORY;
-    if (!hki_comm_set_links(comm, NULL) || !open_tasks(comm, leaves_host) ||
-        !open_routes(comm, leaves_host, &status, error) || !start_thread(comm, error)) {
+    if (!hki_comm_set_links(comm, NULL) ||
+        (members->is_subgroup && !hki_comm_set_model(comm, block, members->list)) ||
+        !open_tasks(comm, leaves_host) || !open_routes(comm, leaves_host, &status, error) ||
+        !start_thread(comm, error)) {
         hki_comm_free(comm);
         hki_lock_give(&e->lock);
         return status;

@@ -65,8 +65,8 @@ struct hk_comm {
     hki_routes routes;
     struct hki_peers *peer_block; /* counts the communicators that share routes.peers */
     bool fast_path; /* possible: memory alone, and nobody insists on the event-driven executor */
-    hki_layout *layout, *old_layout;     /* the second is NULL, or that before a link update */
-    struct hki_link_update *link_update; /* NULL until the rates of its links are needed */
+    hki_layout *layout, *old_layout, *model; /* the second precedes a link update; see siblings.h */
+    struct hki_link_update *link_update;     /* NULL until the rates of its links are needed */
     hki_tasks tasks;
     hki_failure failure;
     hki_group *groups;
@@ -89,7 +89,7 @@ typedef struct hki_members {
     const uint32_t *list; /* by rank: the index into block->peer. NULL: all peers, in order */
     uint32_t ranks, rank;
     uint64_t uid;
-    bool isolated; /* see hki_failure */
+    bool isolated, is_subgroup; /* see hki_failure and hki_comm_set_model */
 } hki_members;
 
 static inline hk_comm *hki_comm_of(const hki_poller *p)

@@ -12,7 +12,11 @@ hk_status hki_comm_derive(hk_comm *parent, const hki_settings *settings, const i
     char error[160];
     uint32_t *list = hki_alloc(n * sizeof *list);
     if (!list) return hki_error(parent, HK_NO_MEMORY, "out of memory");
-    hki_members members = {.block = parent->peer_block, .list = list, .ranks = n, .uid = uid};
+    hki_members members = {.block = parent->peer_block,
+                           .list = list,
+                           .ranks = n,
+                           .uid = uid,
+                           .is_subgroup = true};
     for (uint32_t i = 0; i < n; i++) {
         list[i] = (uint32_t)(parent->routes.peers[ranks[i]] - members.block->peer);
         if (ranks[i] == (int)parent->routes.shape.rank) members.rank = i;

@@ -17,8 +17,9 @@ enum {
     HKI_SITE_NAMED = 4,
     HKI_SITE_AUTO = 8,
     HKI_SITE_OFF = 16,
-    HKI_SITE_SLURM = 32, /* it has an address in Slurm's topology */
-    HKI_SITE_SWITCH = 64 /* `auto` or `off` is spelled like 1 or 0, which can be names too */
+    HKI_SITE_SLURM = 32,  /* it has an address in Slurm's topology */
+    HKI_SITE_SWITCH = 64, /* `auto` or `off` is spelled like 1 or 0, which can be names too */
+    HKI_SUBGROUP = 128    /* see hki_peers.is_subgroup */
 };
 
 /* Ranks exchange this in the last round of creation. 0 means unknown. */

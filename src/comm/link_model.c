@@ -6,6 +6,7 @@
 #include "comm/threads.h"
 #include "diag/log.h"
 #include "os/tcp_info.h"
+#include "plan/siblings.h"
 
 #define MACHINES 4096
 
@@ -48,28 +49,55 @@ static uint32_t streams_for_latency(const hki_layout *l)
                              HKI_HOST_STREAMS / hki_max(l->hosts - 1, 1));
 }
 
-static hki_layout *new_layout(const hk_comm *comm, const hki_link_facts *of_host, uint32_t *streams)
+/* Returns the layout of a block's peers without their links: those in `peers`, or else all. */
+static hki_layout *placement_of(const hki_peers *block, hki_peer *const *peers, uint32_t ranks)
 {
-    const uint32_t ranks = comm->routes.shape.ranks;
-    uint32_t *of = hki_alloc(3 * sizeof *of * ranks); /* of a rank, then of a host */
+    uint32_t *of = hki_alloc(4 * sizeof *of * ranks); /* of a rank, then of a host */
     if (!of) return NULL;
-    uint32_t *node = of + ranks, *l3 = node + ranks;
+    uint32_t *node = of + ranks, *l3 = node + ranks, *site = l3 + ranks;
     for (uint32_t r = 0; r < ranks; r++) {
-        of[r] = comm->routes.peers[r]->group;
-        node[r] = comm->routes.peers[r]->numa_node;
-        l3[r] = comm->routes.peers[r]->l3;
+        const hki_peer *p = peers ? peers[r] : &block->peer[r];
+        of[r] = p->group;
+        node[r] = p->numa_node;
+        l3[r] = p->l3;
+        site[r] = p->site;
     }
     hki_layout *l = hki_layout_new(ranks, of);
     if (l) {
         hki_layout_set_locality(l, node, l3);
-        hki_latency_apply(comm, l);
         for (uint32_t h = 0; h < l->hosts; h++)
-            of[h] = comm->routes.peers[hki_layout_first_rank(l, h)]->site;
-        hki_layout_set_sites(l, of, comm->peer_block->declares_sites);
-        *streams = set_rates(comm, l, of_host, of);
+            of[h] = site[hki_layout_first_rank(l, h)];
+        hki_layout_set_sites(l, of, block->declares_sites);
     }
     hki_free(of);
     return l;
+}
+
+static hki_layout *new_layout(const hk_comm *comm, const hki_link_facts *of_host, uint32_t *streams)
+{
+    hki_layout *l = placement_of(comm->peer_block, comm->routes.peers, comm->routes.shape.ranks);
+    if (!l) return NULL;
+    uint32_t rate[l->hosts];
+    hki_latency_apply(comm, l);
+    *streams = set_rates(comm, l, of_host, rate);
+    hki_layout_set_model(l, comm->model);
+    return l;
+}
+
+bool hki_comm_set_model(hk_comm *comm, const hki_peers *block, const uint32_t *members)
+{
+    const bool is_known = block && !block->is_subgroup;
+    hki_free(comm->model);
+    comm->model = NULL;
+    bool ok = true;
+    if (block && !comm->settings.strict && !comm->settings.relaxed) {
+        hki_layout *job = is_known ? placement_of(block, NULL, block->n) : NULL;
+        ok = (job || !is_known) && hki_siblings_model(comm->layout, job, members, &comm->model);
+        hki_free(job);
+    }
+    hki_layout_set_model(comm->layout, comm->model);
+    hki_cache_invalidate(&comm->tasks.cache);
+    return ok;
 }
 
 bool hki_comm_set_links(hk_comm *comm, const hki_link_facts *of_host)

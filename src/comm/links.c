@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/links.h"
 
+#include "bootstrap/launchers/launch.h"
 #include "comm/latency.h"
 #include "comm/link_model.h"
 #include "comm/link_probe.h"
@@ -127,7 +128,26 @@ static void probe_for_codec(hk_comm *comm, const hki_link_report *all)
     hki_lock_give(&comm->engine->lock);
 }
 
-hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TEXT])
+static uint32_t subgroup_flag(const hki_handshake *h)
+{
+    const hki_recorder *r = &h->engine->recorder;
+    hki_lock_take(&h->engine->lock);
+    const uint32_t job_ranks = r->has_job_rank ? r->record->header.ranks : hki_launch_ranks();
+    hki_lock_give(&h->engine->lock);
+    return h->ranks < job_ranks ? HKI_SUBGROUP : 0;
+}
+
+/* The lock is held. Returns false without memory. */
+static bool take_subgroup(hk_comm *comm, const hki_link_report *all)
+{
+    for (uint32_t r = 0; r < comm->layout->ranks; r++)
+        if (!(all[r].flags & HKI_SUBGROUP)) return true;
+    comm->peer_block->is_subgroup = true;
+    return hki_comm_set_model(comm, comm->peer_block, NULL);
+}
+
+hk_status hki_links_find(hk_comm *comm, hki_handshake *h, bool is_recovery,
+                         char text[HKI_LINKS_TEXT])
 {
     const bool local = comm->layout->hosts == 1;
     hki_link_report *all = hki_alloc(h->ranks * sizeof *all);
@@ -135,7 +155,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TE
     hki_tuned *tuned = local && h->ranks > 1 ? hki_tuned_load(h->rank == 0) : NULL;
     hki_link_report own = local ? (hki_link_report){.tuned_mark = hki_tuned_mark(tuned)}
                                 : own_report(comm, h);
-    own.flags |= hki_site_flags(&comm->settings);
+    own.flags |= hki_site_flags(&comm->settings) | (is_recovery ? 0 : subgroup_flag(h));
     hk_status status = hki_peers_all_gather(h, &own, all, sizeof own, text);
     if (local && !status)
         take_choices(comm, tuned, all);
@@ -147,6 +167,7 @@ hk_status hki_links_find(hk_comm *comm, hki_handshake *h, char text[HKI_LINKS_TE
     if (!status) status = hki_sites_find(comm, h, all, text);
     hki_lock_take(&comm->engine->lock);
     if (!status && !local && !hki_comm_set_links(comm, NULL)) status = hki_no_memory(text);
+    if (!status && !take_subgroup(comm, all)) status = hki_no_memory(text);
     if (!status && !comm->routes.shape.has_link_rates) hki_links_log_streams(comm);
     hki_lock_give(&comm->engine->lock);
     if (!status) probe_for_codec(comm, all);

@@ -12,6 +12,6 @@
 
 /* All ranks call this without the lock. It returns once every rank is ready to be sent to, and all
  * have the same model of the links. HK_BOOT, HK_NO_MEMORY, with text. */
-hk_status hki_links_find(hk_comm *, hki_handshake *, char text[HKI_LINKS_TEXT]);
+hk_status hki_links_find(hk_comm *, hki_handshake *, bool is_recovery, char text[HKI_LINKS_TEXT]);
 
 #endif

@@ -18,6 +18,7 @@ typedef struct hki_peers {
                             it */
     bool may_probe;      /* the hosts have TCP links, and no rank has HOCKET_TUNE=off */
     bool declares_sites; /* HOCKET_SITE names them, or `auto` has found them */
+    bool is_subgroup;    /* the launcher or framework has more ranks, whose hosts are unknown */
     struct hki_peers *origin; /* of a copy: the block that owns `job`, `tuned` and `hop_ns` */
     uint32_t copies;
 } hki_peers;

@@ -4,6 +4,7 @@
 #include "bootstrap/launchers/launch.h"
 #include "bootstrap/stream.h"
 #include "comm/lifecycle.h"
+#include "comm/link_model.h"
 #include "diag/path_verdict.h"
 #include "net/control/remote.h"
 
@@ -123,6 +124,18 @@ HK_API void hk_tool_bootstrap_close(hk_tool_bootstrap *b)
     hki_free(b);
 }
 
+HK_API hk_status hk_tool_set_parent(hk_comm *comm, hk_comm *parent, const int *ranks)
+{
+    uint32_t members[comm->layout->ranks];
+    for (uint32_t i = 0; parent && i < comm->layout->ranks; i++)
+        members[i] = (uint32_t)(parent->routes.peers[ranks[i]] - parent->peer_block->peer);
+    hki_lock_take(&comm->engine->lock);
+    if (!parent) comm->peer_block->is_subgroup = false;
+    const bool ok = hki_comm_set_model(comm, parent ? parent->peer_block : NULL, members);
+    hki_lock_give(&comm->engine->lock);
+    return ok ? HK_OK : hki_error(comm, HK_NO_MEMORY, "out of memory for a group");
+}
+
 HK_API int hk_tool_host_of(hk_comm *comm, int rank)
 {
     return (uint32_t)rank < comm->layout->ranks ? (int)comm->layout->host[rank] : -1;
@@ -154,7 +167,9 @@ HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
     *out = (hk_tool_routes){.link_mb_per_s = self->link,
                             .round_trip_us = self->round_trip_us,
                             .has_high_latency = routes->shape.latency_ns != 0,
-                            .is_loopback = !job || job->here};
+                            .is_loopback = !job || job->here,
+                            .sums_span_hosts = (comm->model ? comm->model : comm->layout)->hosts >
+                                               1};
     for (uint32_t r = 0; r < routes->shape.ranks; r++)
         out->shared_ranks += hki_routes_local(routes, r);
     if (!routes->remote) return;

@@ -102,7 +102,7 @@ HK_API const char *hk_tool_choice(const hk_tool_call *call, int cpus)
     hki_call c;
     if (!hki_tool_call(call, HKI_LAYOUT_RANKS, &c, &layout)) {
         const hki_where where = where_of(layout, call->ranks, cpus);
-        c.reference = hki_choose_reference(&c, where, 0, false);
+        c.reference = hki_choose_reference(&c, where, NULL, 0, false);
         hki_choose(&c, where, NULL, 0, false, &algo, error);
     }
     hki_free(layout);

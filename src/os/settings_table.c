@@ -63,7 +63,8 @@ static const hki_setting table[] = {
      .on = "strict", .off = "run", .field = "determinism", .must_agree = true,
      .help = "By default, the same calls, placement and settings give the same bits. With "
              "strict, placement, algorithm and transport do not matter. With relaxed, measured "
-             "rates and round trips may change the bits, which can be faster on unequal links."},
+             "rates and round trips may change the bits, and subgroups of one size may round "
+             "differently. That can be faster on unequal links or hosts."},
     {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
     {"HOCKET_COPY_PROFILE", TEXT("auto, or a name from `hocket info kernels`"),

@@ -139,6 +139,13 @@ static inline bool hki_call_encodes(const hki_call *c, uint32_t peer)
 
 /* Returns whether the algorithm can change the bits of the result. */
 bool hki_call_depends_on_order(const hki_call *);
+/* Returns the layout in whose order the call sums, or NULL for its own. A codec applies to the real
+ * links, so it needs the real layout. */
+static inline const hki_layout *hki_call_model(const hki_call *c)
+{
+    const hki_layout *model = c->layout ? c->layout->model : NULL;
+    return model && !c->codec && hki_call_depends_on_order(c) ? model : NULL;
+}
 
 /* Why the values of this call cannot be encoded so, as a static text; NULL: they can. */
 const char *hki_call_codec_objection(const hki_call *, const hki_codec *);

@@ -53,19 +53,29 @@ static void list_members(hki_layout *l)
 
 /* A layout, its levels and its sites are one allocation. Each has host, member, first, rate and
  * share. */
-enum { SITES_AT = 1 + HKI_LEVELS, LAYOUTS };
+enum { SITES_AT = 1 + HKI_LEVELS, MODEL_AT, LAYOUTS };
 static size_t entries_of(uint32_t ranks) { return 5 * (size_t)ranks + 2; }
 
 hki_layout *hki_layout_new(uint32_t ranks, const uint32_t *key)
 {
     HKI_ASSERT(ranks);
-    hki_layout *l = hki_alloc(LAYOUTS * (sizeof *l + entries_of(ranks) * sizeof *l->host));
+    hki_layout *l = hki_alloc(LAYOUTS * sizeof *l + MODEL_AT * entries_of(ranks) * sizeof *l->host);
     if (!l) return NULL;
     init(l, ranks, (uint32_t *)(l + LAYOUTS));
     l->hosts = number_hosts(ranks, key, l->member, l->host);
     list_members(l);
     l->level[HKI_NUMA] = l->level[HKI_L3] = l;
     return l;
+}
+
+void hki_layout_set_model(hki_layout *l, const hki_layout *shape)
+{
+    hki_layout *model = l + MODEL_AT;
+    l->model = shape ? model : NULL;
+    if (!shape) return;
+    *model = *shape;
+    model->slowest_rate = l->slowest_rate;
+    model->latency_ns = l->latency_ns;
 }
 
 /* ---- Locality */
@@ -352,6 +362,7 @@ bool hki_layout_same(const hki_layout *a, const hki_layout *b)
     if (!a || !b) return a == b;
     if (a->ranks != b->ranks || a->hosts != b->hosts || !a->rate != !b->rate) return false;
     if (a->declares_sites != b->declares_sites || !a->sites != !b->sites) return false;
+    if (a->is_uneven != b->is_uneven) return false;
     if (a->sites && memcmp(a->sites->host, b->sites->host, a->hosts * sizeof *a->host))
         return false;
     for (hki_level i = 0; i < HKI_LEVELS; i++)

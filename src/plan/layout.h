@@ -48,6 +48,9 @@ typedef struct hki_layout {
      * Groups within one outer group have consecutive numbers. A level that divides nothing points
      * to the one above it, or to this layout. */
     const struct hki_layout *level[HKI_LEVELS];
+    /* The layout in whose order sums are formed (plan/siblings.h); NULL: this one. */
+    const struct hki_layout *model;
+    bool is_uneven; /* it is the model of groups whose ranks share hosts in different ways */
 } hki_layout;
 
 /* Ranks with equal keys share a host. The caller frees the layout with hki_free. NULL: no memory.
@@ -60,6 +63,8 @@ void hki_layout_set_rates(hki_layout *, const uint32_t *rate);
 void hki_layout_set_locality(hki_layout *, const uint32_t *node, const uint32_t *l3);
 /* Sets each host's site. */
 void hki_layout_set_sites(hki_layout *, const uint32_t *id, bool is_declared);
+/* Sets the model to a view of `shape` that has this layout's links. `shape` must outlive it. */
+void hki_layout_set_model(hki_layout *, const hki_layout *shape);
 /* Fills id[] by rank, such that each group has `size` consecutive ranks of a host; 0: all. */
 void hki_layout_group_ids(const hki_layout *, uint32_t size, uint32_t *id);
 /* Reads what follows "sites", for up to HKI_LAYOUT_RANKS hosts. Returns false if it is wrong. */
@@ -127,6 +132,12 @@ static inline bool hki_layout_encodes(const hki_layout *l)
 static inline bool hki_layout_has_level(const hki_layout *l, hki_level level)
 {
     return l && l->level[level]->hosts > (level ? l->level[level - 1] : l)->hosts;
+}
+
+/* Returns whether its groups are also large enough to be summed on their own. */
+static inline bool hki_layout_nests(const hki_layout *l, hki_level level)
+{
+    return hki_layout_has_level(l, level) && l->level[level]->most >= HKI_LAYOUT_GROUP;
 }
 
 /* Returns what hierarchical algorithms take for hosts. On a single host that is the outermost

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "task/plan_cache.h"
 
+#include "algo/order.h"
 #include "net/net.h"
 #include "plan/resize.h"
 #include "tune/window.h"
@@ -73,7 +74,9 @@ static size_t message_bytes(const hki_cache *cache, const hki_entry *e, const hk
 hk_status hki_cache_choose(const hki_cache *cache, hki_call *c, hki_wish wish,
                            const hki_algo **algo, char error[160])
 {
-    if (!cache->relaxed) c->reference = hki_choose_reference(c, cache->where, wish, cache->strict);
+    if (hki_call_model(c) && c->layout->hosts > 1) c->layout = hki_call_model(c);
+    if (!cache->relaxed)
+        c->reference = hki_choose_reference(c, cache->where, cache->tuned, wish, cache->strict);
     return hki_choose(c, cache->where, cache->tuned, wish, cache->strict, algo, error);
 }
 
@@ -118,7 +121,12 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     hki_call planned = *c;
     hk_status status = hki_cache_choose(cache, &planned, key->wish, &algo, error);
     if (status) return status;
-    HKI_ASSERT(!hki_algo_objection(algo, c));
+    e->sizes = hki_choice_range(&planned, cache->where, cache->tuned);
+    if (hki_call_model(&planned) && !hki_order_matches(algo, &planned)) {
+        planned.layout = hki_call_model(&planned);
+        planned.reference = NULL;
+    }
+    HKI_ASSERT(!hki_algo_objection(algo, &planned));
     planned.slots = hki_window_slots(algo, &planned, cache->where, cache->slot_bytes);
     status = hki_algo_plan(algo, &planned, &e->plan);
     if (!status) status = hki_plan_hazards(&e->plan);
@@ -132,8 +140,8 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
         return HK_NO_MEMORY;
     e->key = *key;
     e->algo = algo;
-    e->site_gain = c->rank ? 0 : hki_site_gain(algo, c, key->wish, cache->strict);
-    e->sizes = hki_choice_range(&planned, cache->where, cache->tuned);
+    const bool hints = c->rank == 0 && !hki_call_model(c);
+    e->site_gain = hints ? hki_site_gain(algo, c, key->wish, cache->strict) : 0;
     e->built = e->first_built = ++cache->builds + cache->resizes;
     return HK_OK;
 }
@@ -162,6 +170,7 @@ static void describe(hki_cache *cache, hki_entry *e, const hki_call *c, int tag)
 static bool has_same_parts(const hki_entry *e, const hki_call *c)
 {
     hki_call planned = *c;
+    planned.layout = e->plan.call.layout;
     planned.reference = e->plan.call.reference;
     return e->algo->parts(&planned) == e->plan.call.parts;
 }

@@ -72,7 +72,8 @@ typedef struct hki_cache {
     uint64_t clock, builds, resizes;
 } hki_cache;
 
-/* Sets the call's reference, and calls hki_choose with the communicator's settings. */
+/* Sets the call's reference, and calls hki_choose with the communicator's settings. Between hosts,
+ * the call's model becomes its layout. */
 hk_status hki_cache_choose(const hki_cache *, hki_call *, hki_wish, const hki_algo **,
                            char error[160]);
 /* The plan for a call, by an algorithm that is wished. It is pinned: it stays

@@ -55,7 +55,8 @@ enum {
     FAR = REMOTE | LATENCY,
     SCALED = 1 << 17,  /* max_bytes are percent of rate times latency */
     DISTANT = 1 << 18, /* see is_distant */
-    FLAT = 1 << 19     /* each host has one rank */
+    FLAT = 1 << 19,    /* each host has one rank */
+    UNEVEN = 1 << 20   /* see hki_layout.is_uneven */
 };
 
 /* First match wins; a rule whose algorithm is not there or cannot do the call is passed over. Where
@@ -95,6 +96,15 @@ static const rule rules[] = {
     {HKI_EXSCAN, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
     {HKI_BARRIER, FAR, HKI_DIRECT_PEERS, SIZE_MAX, "direct"},
     {HKI_BARRIER, ALL, ANY, SIZE_MAX, "dissemination"},
+
+    /* Whichever consecutive ranks share a link, a ring crosses it only once per phase. */
+    {HKI_ALL_REDUCE, REMOTE | UNEVEN, ANY, KIB(8), "recursive_doubling"},
+    {HKI_ALL_REDUCE, REMOTE | UNEVEN | PER_RANK, ANY, KIB(2), "halving_doubling"},
+    {HKI_ALL_REDUCE, REMOTE | UNEVEN, ANY, SIZE_MAX, "ring"},
+    {HKI_REDUCE_SCATTER, REMOTE | UNEVEN | PER_RANK, ANY, KIB(2), "circulant"},
+    {HKI_REDUCE_SCATTER, REMOTE | UNEVEN, ANY, SIZE_MAX, "ring"},
+    {HKI_REDUCE_SCATTER_V, REMOTE | UNEVEN, ANY, KIB(16), "direct"},
+    {HKI_REDUCE_SCATTER_V, REMOTE | UNEVEN, ANY, SIZE_MAX, "ring"},
 
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_LINK, ANY, KIB(64), "leaders"},
     {HKI_ALL_REDUCE, REMOTE | HOSTS, 3, SIZE_MAX, "hierarchical_circulant"},
@@ -385,6 +395,7 @@ static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
     const uint32_t hosts = l ? l->hosts : c->ranks;
     if (r->op != c->op || !(r->where & where)) return 0;
     if ((r->where & HOSTS) && !hki_layout_hierarchical(l)) return 0;
+    if ((r->where & UNEVEN) && !(l && l->is_uneven)) return 0;
     if ((r->where & MANY) && c->ranks <= FEW_RANKS) return 0;
     if ((r->where & GROUPS) && !has_groups(l)) return 0;
     if ((r->where & POWERS) && (c->ranks & (c->ranks - 1))) return 0;
@@ -483,7 +494,7 @@ static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wis
         const hki_algo *a = hki_algo_find(c->op, r->name);
         if (!a || !suits(a, c, wish, strict)) continue;
         if (hki_order_matches(a, c)) return a;
-        if (!(r->where & LATENCY)) break;
+        if (!(r->where & LATENCY) && !hki_call_model(c)) break;
     }
     return c->reference;
 }
@@ -553,11 +564,13 @@ hk_status hki_choose(const hki_call *c, hki_where where, const hki_tuned *tuned,
     return HK_UNSUPPORTED;
 }
 
-/* Returns the call as if nothing were known about its links. `copy` becomes its layout. */
-static hki_call without_links(const hki_call *c, hki_layout *copy)
+/* Returns the call that defines the bits: in its model, and as if nothing were known about its
+ * links. `copy` becomes its layout, and *where its place. */
+static hki_call without_links(const hki_call *c, hki_layout *copy, hki_where *where)
 {
     hki_call plain = *c;
-    *copy = *c->layout;
+    *copy = *(hki_call_model(c) ? hki_call_model(c) : c->layout);
+    *where = hki_where_of(copy->hosts > 1, *where & OVERSUBSCRIBED);
     copy->rate = NULL;
     if (!copy->declares_sites) copy->sites = NULL;
     copy->slowest_rate = copy->latency_ns = 0;
@@ -566,16 +579,16 @@ static hki_call without_links(const hki_call *c, hki_layout *copy)
     return plain;
 }
 
-const hki_algo *hki_choose_reference(const hki_call *c, hki_where where, hki_wish wish, bool strict)
+const hki_algo *hki_choose_reference(const hki_call *c, hki_where where, const hki_tuned *tuned,
+                                     hki_wish wish, bool strict)
 {
     const hki_layout *l = c->layout;
-    if (!l || l->hosts < 2 || !(l->latency_ns || l->rate || l->sites) ||
-        !hki_call_depends_on_order(c))
-        return NULL;
+    const bool has_links = l && l->hosts > 1 && (l->latency_ns || l->rate || l->sites);
+    if (!(has_links || hki_call_model(c)) || !hki_call_depends_on_order(c)) return NULL;
     hki_layout copy;
-    const hki_call plain = without_links(c, &copy);
+    const hki_call plain = without_links(c, &copy, &where);
     const hki_algo *a;
-    hki_choose(&plain, where, NULL, wish, strict, &a, (char[160]){0});
+    hki_choose(&plain, where, tuned, wish, strict, &a, (char[160]){0});
     return a;
 }
 
@@ -600,7 +613,7 @@ hki_size_range hki_choice_range(const hki_call *c, hki_where where, const hki_tu
     if (c->layout && c->layout->sites) split_at(&range, bytes, SMALL_SITE_BYTES);
     if (c->reference) {
         hki_layout copy;
-        const hki_call plain = without_links(c, &copy);
+        const hki_call plain = without_links(c, &copy, &where);
         const hki_size_range same = hki_choice_range(&plain, where, NULL);
         range = (hki_size_range){hki_max(range.first, same.first), hki_min(range.last, same.last)};
     }

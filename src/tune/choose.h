@@ -26,8 +26,9 @@ size_t hki_usual_slot_bytes(hki_where);
 size_t hki_message_bytes(const hki_call *, uint32_t link, size_t slot_bytes);
 
 /* Returns the value for the call's `reference` with which rates and round trips do not change its
- * bits. That is the choice without them, or NULL if they cannot matter. */
-const hki_algo *hki_choose_reference(const hki_call *, hki_where, hki_wish, bool strict);
+ * bits. That is the choice without them, and for its model if it has one. NULL: neither matters. */
+const hki_algo *hki_choose_reference(const hki_call *, hki_where, const hki_tuned *, hki_wish,
+                                     bool strict);
 
 /* tuned: what was measured on this machine; NULL: nothing. HK_UNSUPPORTED with the reason in error:
  * none of the algorithms that are wished can do the call; the message names one that can.

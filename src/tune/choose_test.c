@@ -70,7 +70,7 @@ static const char *chosen_for(const char *hosts, uint32_t latency_ns, hki_op op,
     hki_call c = {.op = op, .ranks = l->ranks, .layout = l, .dtype = dtype};
     c.count = bytes / hk_dtype_size(dtype) / (hki_ops[op].in.is == HKI_VECTOR ? 1 : l->ranks);
     c.red = (hki_reduction){.op = HKI_SUM, .commutes = true};
-    c.reference = hki_choose_reference(&c, HKI_REMOTE, 0, false);
+    c.reference = hki_choose_reference(&c, HKI_REMOTE, NULL, 0, false);
     const hki_algo *a;
     assert_int_equal(hki_choose(&c, HKI_REMOTE, NULL, 0, false, &a, (char[160]){0}), HK_OK);
     hki_free(l);

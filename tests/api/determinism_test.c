@@ -2,10 +2,11 @@
  *
  * Rates, round trips and detected sites change no bit of a reduction. Each seed draws a call and a
  * placement. The plan cache and the executors run it in the simulator, first without measurements
- * and then with several. */
+ * and then with several. Nor does it matter which ranks of a job form a group of some size. */
 #include "kern/elem.h"
 #include "plan/check.h"
 #include "plan/reduction.h"
+#include "plan/siblings.h"
 #include "sample.h"
 #include "sim/sim.h"
 #include "task/plan_cache.h"
@@ -164,7 +165,8 @@ static outcome run(const job *j, const hki_layout *l)
                                      .link = l->slowest_rate,
                                      .where = j->where,
                                      .relaxed = j->relaxed};
-        hki_entry *e = entries[c.rank] = plan_of(&caches[c.rank], j, &c, l->latency_ns && !l->rate);
+        hki_entry *e = entries[c.rank] = plan_of(
+            &caches[c.rank], j, &c, (l->latency_ns && !l->rate) || (l->model && j->seed % 2));
         plans[c.rank] = &e->plan;
         slots = e->plan.call.slots;
         result.algo = e->algo;
@@ -269,12 +271,133 @@ static void test_relaxed_determinism_changes_bits(void **state)
         assert_true(seed < 20);
 }
 
+static hki_layout *read_layout(const char *text)
+{
+    hki_layout *l;
+    assert_int_equal(hki_layout_read(text, strlen(text), &l, &(const char *){0}), HK_OK);
+    return l;
+}
+
+/* Returns the layout of these ranks of a job. */
+static hki_layout *group_in(const hki_layout *all, const uint32_t *members, uint32_t n)
+{
+    uint32_t host[MAX_RANKS] = {0}, node[MAX_RANKS], l3[MAX_RANKS];
+    for (uint32_t i = 0; i < n; i++) {
+        host[i] = all->host[members[i]];
+        node[i] = all->level[HKI_NUMA]->host[members[i]];
+        l3[i] = all->level[HKI_L3]->host[members[i]];
+    }
+    hki_layout *l = hki_layout_new(n, host);
+    assert_non_null(l);
+    hki_layout_set_locality(l, node, l3);
+    for (uint32_t h = 0; all->sites && h < l->hosts; h++)
+        host[h] = all->sites->host[all->host[members[hki_layout_first_rank(l, h)]]];
+    if (all->sites) hki_layout_set_sites(l, host, all->declares_sites);
+    return l;
+}
+
+static outcome run_in(job j, const hki_layout *all, const uint32_t *members, hki_prng *g)
+{
+    hki_layout *l = group_in(all, members, j.call.ranks), *model;
+    if (l->hosts > 1 && pick(g, 2))
+        draw_links(l, latencies_ns[pick(g, HKI_COUNT(latencies_ns))], g);
+    assert_true(hki_siblings_model(l, all, members, &model));
+    hki_layout_set_model(l, model);
+    j.where = hki_where_of(l->hosts > 1, j.seed % 4 == 0);
+    const outcome result = run(&j, l);
+    hki_free(l);
+    hki_free(model);
+    return result;
+}
+
+/* Takes the first and the last group of the outermost and of the innermost mesh dimension, and then
+ * any ranks in any order. */
+static void compare_groups(const char *text, uint32_t n, uint64_t seed)
+{
+    hki_prng g = {.state = hki_mix(seed, n)};
+    hki_layout *all = read_layout(text);
+    job j = {.seed = seed, .call.ranks = n};
+    draw_call(&j, &g);
+    j.call.codec = NULL;
+    uint32_t members[MAX_RANKS] = {0};
+    outcome first = {0};
+    for (uint32_t i = 0; i < 6; i++) {
+        const uint32_t stride = i < 2 ? all->ranks / n : 1,
+                       shift = i % 2 && i < 4 ? all->ranks - 1 - (n - 1) * stride : 0;
+        for (uint32_t r = 0; r < all->ranks; r++) {
+            const uint32_t other = i < 4 ? r : pick(&g, r + 1);
+            members[r] = members[other];
+            members[other] = r * stride + shift;
+        }
+        const outcome next = run_in(j, all, members, &g);
+        if (!i) first = next;
+        if (next.hash != first.hash)
+            fail_msg("seed %llu: %s of %u ranks in %s: %s differs from %s",
+                     (unsigned long long)seed, hki_op_name(j.call.op), n, text, next.algo->name,
+                     first.algo->name);
+    }
+    hki_free(all);
+}
+
+static void test_groups_of_one_size_give_the_same_bits(void **state)
+{
+    static const struct {
+        const char *job;
+        uint32_t ranks;
+    } cases[] = {{"3+3", 3},
+                 {"4+2", 3},
+                 {"4+4", 4},
+                 {"4+4", 7},
+                 {"6+6", 6},
+                 {"5+5+6", 8},
+                 {"4+4+4", 6},
+                 {"3+3+3+3", 4},
+                 {"5+5+5+5+5", 5},
+                 {"14+12+14", 20},
+                 {"0 1 2 0 1 2 0 1 2", 3},
+                 {"16+16 numa 8", 4},
+                 {"24+24 numa 12", 16},
+                 {"16+16 numa 11+5+8+8", 8},
+                 {"16 numa 8", 8},
+                 {"48 numa 28+20 l3 14+14+10+10", 24},
+                 {"18 numa 11+7", 9},
+                 {"1+1+1+1+1+1+1+1 sites 3+5", 4},
+                 {"4+4+4 sites 2+1", 6},
+                 {"3+3+3+3 sites 2+2 detected", 4}};
+    const size_t n = HKI_COUNT(cases);
+    const sample_range seeds = sample_of(100 * n, INSTRUMENTED ? 5 : n);
+    for (uint64_t seed = seeds.first; seed < seeds.end; seed++)
+        compare_groups(cases[seed % n].job, cases[seed % n].ranks, seed);
+}
+
+/* So they run the plans that a whole job of that layout runs. */
+static void test_groups_that_are_placed_alike_need_no_model(void **state)
+{
+    static const struct {
+        const char *job;
+        uint32_t members[4];
+    } cases[] = {{"4+4", {1, 3, 5, 7}},        {"4+4", {2, 3, 6, 7}},      {"6+2", {0, 2, 4, 6}},
+                 {"2+2+2+2", {1, 3, 5, 7}},    {"2+2+2+2", {4, 5, 6, 7}},  {"8", {1, 2, 5, 7}},
+                 {"8 l3 3+3+2", {4, 5, 6, 7}}, {"1+1+1+1+1", {0, 2, 3, 4}}};
+    for (size_t i = 0; i < HKI_COUNT(cases); i++) {
+        hki_layout *all = read_layout(cases[i].job), *l = group_in(all, cases[i].members, 4),
+                   *model;
+        assert_true(hki_siblings_model(l, all, cases[i].members, &model));
+        assert_null(model);
+        hki_free(l);
+        hki_free(all);
+    }
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_links_change_the_algorithm_but_no_bit),
-                                       cmocka_unit_test(test_declared_sites_alone_decide_the_bits),
-                                       cmocka_unit_test(test_compressed_16_bit_sums),
-                                       cmocka_unit_test(test_relaxed_determinism_changes_bits)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_links_change_the_algorithm_but_no_bit),
+        cmocka_unit_test(test_declared_sites_alone_decide_the_bits),
+        cmocka_unit_test(test_groups_of_one_size_give_the_same_bits),
+        cmocka_unit_test(test_groups_that_are_placed_alike_need_no_model),
+        cmocka_unit_test(test_compressed_16_bit_sums),
+        cmocka_unit_test(test_relaxed_determinism_changes_bits)};
     hki_kern_init(NULL);
     mallopt(M_MMAP_MAX, 0); /* page faults would take half of the time */
     mallopt(M_TRIM_THRESHOLD, -1);

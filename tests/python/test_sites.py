@@ -347,3 +347,18 @@ def test_rank_0_says_once_if_the_variable_would_halve_the_traffic(layout, way, d
     results = run(variables_of(layout, way), work, emulated=True)
     assert not any(code for code, _ in results), results
     assert [output.count("HOCKET_SITE=auto") for _, output in results] == [hints] + [0] * 7
+
+
+@pytest.mark.parametrize("sites, placement", [("aa", "000111"), ("aabbb", "011234")])
+def test_split_groups_give_the_same_bits(sites, placement):
+    def work(comm):
+        results = set()
+        for color in (comm.rank % 2, comm.rank // 3):
+            with comm.split(color, comm.rank) as group:
+                sums = [group.all_reduce(data(group.rank, size=size)) for size in (4096, BYTES)]
+            results.add(hashlib.sha256(b"".join(x.tobytes() for x in sums)).hexdigest())
+        print(*results)
+
+    results = run(variables_of(sites, "named"), work, list(map(int, placement)))
+    assert len(set(results)) == 1 and results[0][0] == 0, results
+    assert len(results[0][1].split()) == 1

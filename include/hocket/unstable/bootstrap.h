@@ -66,6 +66,7 @@ typedef struct hk_tool_routes {
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
     uint32_t has_high_latency; /* of the communicator, so the same on all ranks */
     uint32_t is_loopback;      /* all ranks of the bootstrap reach each other over loopback */
+    uint32_t sums_span_hosts;  /* or it sums in the order of a group of its size that does */
 } hk_tool_routes;
 /* Returns the threads of a large call without a codec, and sets the rank's share of the CPUs. */
 uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);
@@ -75,6 +76,9 @@ HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
  * they are known or the hosts are distant. If the probe fails, they stay as they were. Not
  * exported. */
 void hk_tool_links_measure(hk_comm *, int again);
+/* Makes a communicator sum as if hk_comm_create_group had made it from these ranks of `parent`.
+ * Without a parent it sums as a whole job does. All its ranks call this before they issue a sum. */
+HK_API hk_status hk_tool_set_parent(hk_comm *, hk_comm *parent, const int *ranks);
 /* Returns the number of a rank's host, or -1 if there is no such rank. */
 HK_API int hk_tool_host_of(hk_comm *, int rank);
 typedef struct hk_tool_site {

@@ -193,6 +193,15 @@ def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavi
     return handle, name
 
 
+def set_parent(handle: Handle, parent: Group | None, ranks: list[int]) -> None:
+    """Gives it the order of summation of those ranks' group in ``parent``, or of a whole job."""
+    numbers = (ctypes.c_int * len(ranks))(*ranks)
+    if status := handle.lib.hold.hk_tool_set_parent(
+        handle.at, parent and parent._handle.at, numbers
+    ):
+        raise handle.error(status)
+
+
 def connect(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     """Returns a new communicator, and whether its ranks use the native backend."""
     if isinstance(pg_options, Connected):
@@ -209,6 +218,8 @@ def connect(o: Any, pg_options: Any, behavior: Behavior) -> tuple[Joined, bool]:
     try:
         _startup.end()
         handle.set_timeout(o.timeout.total_seconds())
+        if parent or _is_default(o):
+            set_parent(handle, parent, members)
         if parent:
             return (handle, name), parent.is_native
         is_native, optimizes = _selection.select(handle, name, facts)

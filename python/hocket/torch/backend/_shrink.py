@@ -68,9 +68,10 @@ def shrink(
     """Returns the backend of the smaller group, when all its ranks have called this."""
     _check(parent, excluded, flags, options)
     _install()
+    is_default = dist.is_initialized() and backend_of(dist.group.WORLD) is parent
     if flags == _SHRINK_ABORT:
         parent._handle.abort()
-        if dist.is_initialized() and backend_of(dist.group.WORLD) is parent:
+        if is_default:
             abort_all_groups()  # torch does so only after the wait for the other ranks
     kept = sorted(set(range(parent._size)) - set(excluded))
     timeout = getattr(options, "_timeout", None) or parent._timeout
@@ -84,6 +85,8 @@ def shrink(
         joined, options = (parent._handle.group(kept), parent._rendezvous_name), parent._pg_options
         what = f"rank {parent._rank}: shrink_group: ranks_to_exclude is {list(excluded)}"
         _wait_for_members(joined[0], timeout, what)
+    if is_default:  # the survivors are the whole job
+        _connect.set_parent(joined[0], None, [])
     backend = backend_class(o, joined, parent._behavior)
     backend._pg_options = options
     return backend

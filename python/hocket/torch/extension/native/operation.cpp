@@ -58,10 +58,12 @@ void Operation::order(MemoryAccess access)
     if (!access.is_staged_read()) work_->accesses.push_back(std::move(access));
 }
 
-std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors, size_t copies)
+std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors, size_t copies,
+                                                         bool sums)
 {
-    const bool spans_hosts = communicator_->routes.shared_ranks <
-                             static_cast<uint32_t>(backend_.getSize());
+    const hk_tool_routes &routes = communicator_->routes;
+    const bool spans_hosts = sums ? routes.sums_span_hosts
+                                  : routes.shared_ranks < static_cast<uint32_t>(backend_.getSize());
     const size_t most = spans_hosts ? max_packed_remote_bytes : max_packed_local_bytes;
     std::vector<std::vector<size_t>> calls;
     std::map<at::ScalarType, size_t> call_of;

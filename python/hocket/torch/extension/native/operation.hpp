@@ -42,7 +42,8 @@ class Operation : public Caller {
     // Divides the tensors of a coalesced call into collectives, and returns the indices for each.
     // The small ones of a type share one. The whole vector of a tensor has `copies` times its size.
     // Call it before taking any memory.
-    std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1);
+    std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1,
+                                                  bool sums = false);
     // Returns false if order() would have no effect.
     bool needs_order(Access access) const
     {

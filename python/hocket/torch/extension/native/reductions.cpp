@@ -121,7 +121,7 @@ BaseWorkPtr Backend::allreduce_coalesced(Tensors &tensors,
 {
     Operation op(*this, "all_reduce", c10d::OpType::ALLREDUCE_COALESCED, tensors, tensors, options);
     c10::SmallVector<hk_call, 4> calls;
-    const auto plan = op.plan_packing(tensors);
+    const auto plan = op.plan_packing(tensors, 1, /*sums=*/true);
     // A single collective already reads all tensors first, and writes them in order.
     const Tensors targets = plan.size() > 1 ? op.buffers().without_aliases(op, tensors, tensors)
                                             : tensors;
@@ -212,7 +212,7 @@ BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &
     for (size_t i = 0; i < inputs.size(); i++)
         check_whole(op, inputs[i], "input", outputs[i], "output", size_);
     c10::SmallVector<hk_call, 4> calls;
-    const auto plan = op.plan_packing(inputs);
+    const auto plan = op.plan_packing(inputs, 1, /*sums=*/true);
     const Tensors targets = op.buffers().without_aliases(op, outputs, inputs);
     for (const auto &indices : plan)
         calls.push_back(packed_reduce_scatter_call(
