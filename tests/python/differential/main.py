@@ -11,6 +11,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
+from differential import siblings
 from differential.campaign import Campaign, Difference
 from differential.cluster import Backend
 from differential.operations import OPERATIONS
@@ -61,6 +62,10 @@ def main() -> int:
     if args.replay:
         return 0 if campaign.tally.programs else 1
     gaps = campaign.tally.gaps(args.programs)
+    seeds = range(args.seed << 20, (args.seed << 20) + args.programs // 20 + 1)
+    for seed in seeds:
+        gaps += siblings.compare(siblings.draw(seed), args.backend, args.by_name)
+    print(f"{len(seeds)} programs compared the bits of sibling groups")
     for gap in gaps:
         print(f"FAILED: {gap}")
     return 1 if gaps else 0
