@@ -94,6 +94,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         !hki_env_value("HOCKET_DETERMINISM", c.determinism, &level, error) ||
         !hki_env_value("HOCKET_SECURITY", NULL, &security, error) ||
         !hki_env_value("HOCKET_LOSSLESS", NULL, &lossless, error) ||
+        !hki_env_value("HOCKET_TRACE_BYTES", NULL, &(uint64_t){0}, error) ||
         !hki_env_value("HOCKET_STATS", NULL, &stats, error) ||
         !hki_env_value("HOCKET_SINGLE_COPY", NULL, &copies, error) ||
         !hki_env_value("HOCKET_SLOT_BYTES", NULL, &slot_bytes, error) ||

@@ -61,7 +61,7 @@ void hki_comm_stats(const hk_comm *comm, hk_stats_t *out)
 
 static void warn_of_losses(const hk_comm *comm, const hki_trace *t)
 {
-    if (!t || !(t->error || t->dropped)) return;
+    if (!t || !(t->error || (t->dropped && !t->stopped))) return; /* a stop has been logged */
     HKI_LOG(WARN, COLL, comm->routes.shape.rank, "trace %s: %llu events lost%s%s", t->path,
             (unsigned long long)t->dropped, t->error ? ": " : "",
             t->error ? strerror(-t->error) : "");

@@ -2,12 +2,15 @@
 #include "diag/log.h"
 
 #include "base/escape.h"
+#include "os/disk.h"
 #include "os/os.h"
 
 #include <pthread.h>
 #include <stdarg.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
@@ -15,6 +18,11 @@ static pthread_once_t once = PTHREAD_ONCE_INIT;
 static int max_level;
 static unsigned subsystems;
 static int out_fd = STDERR_FILENO;
+
+#define MAX_FILE_BYTES (1 << 30)
+static char path[512];
+static uint64_t reserve_bytes; /* of the file's disk */
+static _Atomic bool file_is_full;
 
 static const char *const level_names[] = {"", "VERSION", "WARN", "INFO", "TRACE"};
 
@@ -40,7 +48,7 @@ static unsigned parse_subsystems(const char *list, char unknown[32])
 
 static void open_file(const char *pattern)
 {
-    char path[512], host[64];
+    char host[64];
     size_t n = 0;
     hki_hostname(host);
     for (const char *c = pattern; *c && n + 70 < sizeof path; c++) {
@@ -57,6 +65,16 @@ static void open_file(const char *pattern)
     hki_reserve_stdio();
     FILE *f = fopen(path, "ae");
     if (f) out_fd = fileno(f); /* stays open for the life of the process */
+    reserve_bytes = hki_disk_reserve(hki_disk_of(path));
+}
+
+/* Returns whether the log is a file that must not grow by so much. */
+static bool lacks_room(size_t bytes)
+{
+    struct stat s;
+    if (out_fd == STDERR_FILENO || fstat(out_fd, &s) || !S_ISREG(s.st_mode)) return false;
+    return (uint64_t)s.st_size + bytes > hki_min(MAX_FILE_BYTES, hki_file_size_limit()) ||
+           hki_disk_of(path).free_bytes < reserve_bytes;
 }
 
 static void start(void)
@@ -111,6 +129,13 @@ void hki_log_write(int level, int rank, const char *format, ...)
     va_end(args);
     n = (int)hki_escape(line, sizeof line - 1, raw);
     line[n++] = '\n';
-    if (write(out_fd, line, (size_t)n) < 0) {
+    /* Other ranks may append to the same file meanwhile. */
+    if (!file_is_full && lacks_room(16 * sizeof line) && !atomic_exchange(&file_is_full, true))
+        hki_log_write(HKI_LOG_WARN, rank,
+                      "the log %s stops here: it has reached 1 GiB or `ulimit -f`, or its disk "
+                      "runs low. Warnings now go to standard error",
+                      path);
+    if (file_is_full && level > HKI_LOG_WARN) return;
+    if (write(file_is_full ? STDERR_FILENO : out_fd, line, (size_t)n) < 0) {
     } /* a log that cannot be written must not stop the job */
 }

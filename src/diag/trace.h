@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Writes a trace file (diag/trace_form.h). Events are kept in a buffer of fixed size, and written
- * when it is full or is flushed. Events that cannot be written are counted, and the first error is
- * kept. It has no lock: only one thread may use it at a time. */
+ * when it is full or is flushed. Events that cannot be written, or exceed the budget
+ * (diag/trace_budget.h), are counted, and the first error is kept. It has no lock: only one thread
+ * may use it at a time. */
 #ifndef HKI_TRACE_H
 #define HKI_TRACE_H
 
@@ -14,8 +15,9 @@ typedef struct hki_trace {
     int fd, error; /* error: -errno of the first failure, 0: none */
     uint64_t written, dropped;
     size_t used;
-    bool ended;
-    uint64_t from_ns;
+    bool ended, stopped;       /* stopped: by the budget */
+    uint64_t from_ns, last_ns; /* last_ns: the latest end of a written event */
+    uint32_t rank;
     uint32_t link_mb_per_s; /* set before hki_trace_end */
     char path[512];
     uint8_t room[HKI_TRACE_ROOM][HKI_TRACE_EVENT];

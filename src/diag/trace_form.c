@@ -52,7 +52,7 @@ void hki_trace_pack_event(const hk_tool_event *e, uint8_t o[HKI_TRACE_EVENT])
     hki_put32(o + 12, (uint32_t)e->root);
     hki_put64(o + 16, e->begin_ns);
     hki_put64(o + 24, e->started_ns);
-    hki_put64(o + 32, e->end_ns);
+    hki_put64(o + HKI_TRACE_END_NS_AT, e->end_ns);
     hki_put64(o + 40, e->seq);
     hki_put64(o + 48, e->bytes);
     hki_put_text(o + 56, e->name, HKI_TRACE_NAME);
@@ -77,6 +77,7 @@ void hki_trace_seal(uint8_t o[HKI_TRACE_EVENT]) { hki_put32(o + 92, checksum(o, 
 static const char *head_of(const uint8_t *i, size_t len, hk_tool_trace *t)
 {
     memset(t, 0, sizeof *t);
+    if (!len) return "it is empty: it was cut off, or its disk had no room for a trace";
     if (len < sizeof magic || memcmp(i, magic, sizeof magic))
         return "this is not a trace of hocket, or it is one of another version";
     if (len < HKI_TRACE_HEAD) return "its head is cut off";

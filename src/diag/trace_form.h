@@ -17,6 +17,7 @@
 
 #define HKI_TRACE_HEAD 128
 #define HKI_TRACE_EVENT 96
+#define HKI_TRACE_END_NS_AT 32 /* the offset of an event's end time */
 #define HKI_TRACE_NAME 36 /* bytes of a name in a file */
 /* Of times and sizes: 36 years, an exbibyte; sums of a few do not overflow. */
 #define HKI_TRACE_BITS 60

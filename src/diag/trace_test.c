@@ -8,8 +8,7 @@
 #include "files.h"
 #include "test.h"
 
-#include <signal.h>
-#include <sys/resource.h>
+#include <fcntl.h>
 
 enum { OPS = 15, FEW = 7 };
 
@@ -127,17 +126,15 @@ static void what_cannot_be_written_is_counted(void **state)
 {
     const hk_tool_trace head = {.uid = 1, .ranks = 1};
     const hk_tool_event e = event(0);
-    struct rlimit old, tight;
-    getrlimit(RLIMIT_FSIZE, &old);
-    tight = old;
-    tight.rlim_cur = HKI_TRACE_HEAD + HKI_TRACE_ROOM * HKI_TRACE_EVENT + 1000;
-    signal(SIGXFSZ, SIG_IGN);
-    setrlimit(RLIMIT_FSIZE, &tight);
     hki_trace *t = hki_trace_open(folder, &head);
-    for (int i = 0; i < 2 * HKI_TRACE_ROOM + 5; i++)
+    for (int i = 0; i < 2 * HKI_TRACE_ROOM + 5; i++) {
         hki_trace_put(t, &e);
+        if (i != HKI_TRACE_ROOM) continue;
+        const int full = open("/dev/full", O_WRONLY); /* as at a quota, of which nothing warns */
+        assert_int_equal(dup2(full, t->fd), t->fd);
+        close(full);
+    }
     hki_trace_end(t, 9);
-    setrlimit(RLIMIT_FSIZE, &old);
     assert_true(t->error < 0);
     assert_int_equal(t->written, HKI_TRACE_ROOM);
     assert_int_equal(t->dropped, HKI_TRACE_ROOM + 5);

@@ -3,6 +3,7 @@
 
 #include "base/decimal.h"
 
+#include "os/disk.h"
 #include "os/os.h"
 
 #include <dirent.h>
@@ -13,7 +14,6 @@
 #include <stdio.h>
 #include <sys/file.h>
 #include <sys/mman.h>
-#include <sys/resource.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -38,8 +38,7 @@ static void *lock_and_map(int fd, size_t bytes)
 
 void *hki_record_file_create(const char *path, size_t bytes, int *reader)
 {
-    struct rlimit limit;
-    if (!getrlimit(RLIMIT_FSIZE, &limit) && bytes > limit.rlim_cur) {
+    if (bytes > hki_file_size_limit()) {
         errno = EFBIG; /* without SIGXFSZ */
         return NULL;
     }

@@ -24,7 +24,9 @@ static const hki_setting table[] = {
      TEXT("a list of INIT, COLL, P2P, SHM, NET, TUNING, ENV, BOOTSTRAP, ALL; ^ inverts it"),
      .default_value = "INIT,BOOTSTRAP,ENV", .help = "Subsystems that log at INFO and TRACE."},
     {"HOCKET_DEBUG_FILE", PATH("a file name, with %h for the host and %p for the pid, or off"),
-     .default_value = "off", .help = "Appends the log to a file instead of standard error."},
+     .default_value = "off",
+     .help = "Appends the log to a file instead of standard error. It stops at 1 GiB, or if its "
+             "disk runs low."},
     {"HOCKET_TIMEOUT", DURATION(1), .default_value = "5min", .field = "timeout_us",
      .help = "Timeout of each operation."},
     {"HOCKET_INIT_TIMEOUT", DURATION(1), .default_value = "30s", .field = "init_timeout_us",
@@ -187,6 +189,9 @@ static const hki_setting table[] = {
              "where it has measured a gain."},
     {"HOCKET_TRACE", PATH("a folder name, or off"), .default_value = "off",
      .help = "Folder where each rank writes a trace for `hocket trace`. It is created if needed."},
+    {"HOCKET_TRACE_BYTES", SIZE(64 << 10, HK_TRACE_MAX_BYTES), .default_value = "256M",
+     .help = "The traces of a process stop at this size together. They stop earlier if their disk "
+             "runs low."},
     {"HOCKET_FLIGHT_RECORDER", PATH("a folder name, on or off"), .default_value = "on",
      .help = "Folder where each rank keeps its flight record for `hocket why` and `hocket top`. on "
              "is /dev/shm, or /tmp if that fails. With off, these commands cannot see the rank."},

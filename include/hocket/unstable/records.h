@@ -54,6 +54,10 @@ enum {
  * only within that communicator. */
 #define HK_COUNTER_DECLARED_SITE "declared site"
 #define HK_COUNTER_DETECTED_SITE "detected site"
+/* The last event of a trace that has stopped before its communicator's end. */
+#define HK_COUNTER_STOPPED_AT_LIMIT "stopped at the size limit"
+#define HK_COUNTER_STOPPED_FOR_DISK "stopped for disk space"
+#define HK_TRACE_MAX_BYTES (UINT64_C(64) << 30) /* of a file */
 typedef struct hk_tool_event {
     uint32_t kind; /* HK_EVENT_*: an operation, a user's span, a call that blocked, a call that did
                       not, a wait in a call, a link's total */
