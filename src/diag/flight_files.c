@@ -2,14 +2,13 @@
 #include "diag/flight_files.h"
 
 #include "base/value.h"
+#include "diag/flight_prune.h"
 #include "diag/log.h"
 #include "os/os.h"
 
 #include <hocket/unstable/flight_record.h>
 
 #include <stdlib.h>
-
-#define KEPT_NS (HKI_FLIGHT_KEPT_DAYS * 86400ULL * 1000000000)
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static hki_flight_file *open_files;
@@ -25,85 +24,15 @@ const char *hki_flight_folder(size_t i)
     return i < HKI_COUNT(defaults) ? defaults[i] : NULL;
 }
 
-typedef struct kept_file {
-    char name[64];
-    uint64_t bytes, job, ended_unix_ns;
-} kept_file;
-
-typedef struct kept_files {
-    kept_file *at;
-    uint32_t n, capacity;
-    uint64_t bytes, expiry_unix_ns;
-    bool any_expired, no_memory;
-} kept_files;
-
-static void measure(const hki_record_file *file, void *arg)
-{
-    kept_files *files = arg;
-    files->bytes += file->own ? file->bytes : 0;
-    files->any_expired |= file->own && file->modified_unix_ns <= files->expiry_unix_ns;
-}
-
-/* Stores to a mapping do not change a file's time on tmpfs. So a process has ended after the last
- * update in its record, and after the last time that it was seen running here. */
-static void collect(const hki_record_file *file, void *arg)
-{
-    kept_files *files = arg;
-    /* An empty file may be one whose creator has yet to lock it. */
-    if (!file->own || (!file->bytes && file->modified_unix_ns > files->expiry_unix_ns)) return;
-    if (hki_record_file_in_use(file->path)) return hki_record_file_touch(file->path);
-    if ((files->no_memory |= !HKI_RESERVE(files->at, files->n, 1, files->capacity))) return;
-    hk_flight_header h = {0};
-    hki_file_read(file->path, &h, sizeof h, &(hki_file_facts){0});
-    if (memcmp(h.magic, HK_FLIGHT_MAGIC, sizeof h.magic) != 0) h = (hk_flight_header){0};
-    const uint64_t updated_ns = h.created_unix_ns + (h.now.at_ns - h.created_ns);
-    kept_file *kept = &files->at[files->n];
-    *kept = (kept_file){"", file->bytes, h.now.calls && h.job != h.startup_key ? h.job : 0,
-                        hki_max(file->modified_unix_ns, updated_ns)};
-    if (h.exited == HK_FLIGHT_CLOSED_CLEANLY) kept->job = kept->ended_unix_ns = 0;
-    for (kept_file *peer = files->at; kept->job && peer < kept; peer++)
-        if (peer->job == kept->job)
-            peer->ended_unix_ns = kept->ended_unix_ns = hki_max(peer->ended_unix_ns,
-                                                                kept->ended_unix_ns);
-    const char *name = strrchr(file->path, '/');
-    files->n += snprintf(kept->name, sizeof kept->name, "%s", name) < (int)sizeof kept->name;
-}
-
-static int newest_first(const void *a, const void *b)
-{
-    const kept_file *x = a, *y = b;
-    return (x->ended_unix_ns < y->ended_unix_ns) - (x->ended_unix_ns > y->ended_unix_ns);
-}
-
-/* Removes the files of the jobs that ended first. Returns false if an allocation failed. */
-static bool prune(const char *folder)
-{
-    kept_files files = {.expiry_unix_ns = hki_max(hki_unix_ns(), KEPT_NS) - KEPT_NS};
-    hki_record_file_list(folder, "hocket-*.hk*", measure, &files);
-    if (files.bytes <= HKI_FLIGHT_KEPT_BYTES && !files.any_expired) return true;
-    hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_RECORD, collect, &files);
-    hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_PEERS, collect, &files);
-    if (files.n) qsort(files.at, files.n, sizeof *files.at, newest_first);
-    uint64_t kept_bytes = 0;
-    for (uint32_t i = 0; i < files.n; i++) {
-        const kept_file *file = &files.at[i];
-        char path[PATH_MAX];
-        if (snprintf(path, sizeof path, "%s%s", folder, file->name) >= (int)sizeof path) continue;
-        kept_bytes += file->bytes;
-        if (kept_bytes > HKI_FLIGHT_KEPT_BYTES || file->ended_unix_ns <= files.expiry_unix_ns)
-            hki_record_file_remove(path);
-    }
-    hki_free(files.at);
-    return !files.no_memory;
-}
-
 /* The path is absolute, because the program may change its working directory. */
 static bool create_in(hki_flight_file *file, const char *folder, const char *name, bool *no_memory)
 {
     char absolute[PATH_MAX];
     if (hki_env_path("HOCKET_FLIGHT_RECORDER")) hki_folder_make(folder);
     if (!realpath(folder, absolute)) return false;
-    if ((*no_memory = !prune(absolute))) return false;
+    if ((*no_memory = !hki_flight_prune(absolute))) return false;
+    errno = ENOSPC;
+    if (!hki_flight_has_room(absolute, file->bytes)) return false;
     const int length = snprintf(file->path, sizeof file->path, "%s/hocket-%s", absolute, name);
     errno = ENAMETOOLONG;
     return length < (int)sizeof file->path &&

@@ -8,9 +8,6 @@
 #include <limits.h>
 
 #define HKI_FLIGHT_PEERS ".hkpeers"
-/* Of the files that ended processes have left in a folder, a new process keeps at most: */
-#define HKI_FLIGHT_KEPT_BYTES (16 << 20)
-#define HKI_FLIGHT_KEPT_DAYS 7
 
 /* Prepares a file's contents for the end of its use, and returns whether to keep it. */
 typedef bool hki_flight_finalize_fn(void *at, int exit_code);

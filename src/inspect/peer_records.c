@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/peer_records.h"
 
+#include "diag/flight_prune.h"
 #include "net/control/query.h"
 #include "os/os.h"
 
@@ -32,12 +33,13 @@ static hk_flight *read_record(const char *path, uint64_t token)
 /* The ranks of a host share the copy, so it is replaced in one step. */
 static void save_copy(const hk_flight_peer *peer, const void *reply, size_t len, void *own_path)
 {
-    if (len < sizeof(hk_flight_header)) return;
+    if (len < sizeof(hk_flight_header) || !hki_flight_has_room(own_path, len)) return;
     char draft[PATH_MAX], path[PATH_MAX];
     uint64_t unique;
     hki_random(&unique, sizeof unique);
-    hk_flight_header *copy = hki_record_file_create(path_of(own_path, unique, ".new", draft), len,
-                                                    NULL);
+    /* The suffix gets a draft pruned if this process is killed. */
+    path_of(own_path, unique, "-draft" HKI_FLIGHT_PEERS, draft);
+    hk_flight_header *copy = hki_record_file_create(draft, len, NULL);
     if (!copy) return;
     memcpy(copy, reply, len);
     copy->copied_unix_ns = hki_unix_ns();

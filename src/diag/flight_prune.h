@@ -1,0 +1,14 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Limits the room that flight records take. docs/reference/flight-records.md states the rules. */
+#ifndef HKI_FLIGHT_PRUNE_H
+#define HKI_FLIGHT_PRUNE_H
+
+#include "base/base.h"
+
+/* Removes this user's files of the jobs that ended first, whole jobs at a time. Returns false if an
+ * allocation failed; nothing is removed then. */
+bool hki_flight_prune(const char *folder);
+/* Returns whether a new file leaves room for the user's on the disk that has `path`. */
+bool hki_flight_has_room(const char *path, uint64_t bytes);
+
+#endif
