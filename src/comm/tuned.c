@@ -7,6 +7,8 @@
 
 #include <stdlib.h>
 
+#define MAX_WARNINGS 10
+
 bool hki_tuned_path(char path[4096])
 {
     const char *tune = hki_env_path("HOCKET_TUNE"), *cache = getenv("XDG_CACHE_HOME"),
@@ -29,6 +31,16 @@ hki_tuned_machine hki_this_machine(void)
     return m;
 }
 
+bool hki_tuned_is_foreign(const char *text)
+{
+    bool invalid = false;
+    for (hki_tuned_reader r = {.next = text}; hki_tuned_next(&r);) {
+        if (r.kind == HKI_TUNED_HEADER || r.kind == HKI_TUNED_LINK) return false;
+        invalid |= r.kind == HKI_TUNED_INVALID;
+    }
+    return invalid;
+}
+
 char *hki_tuned_text(const char *path, bool warn)
 {
     char *text;
@@ -38,9 +50,13 @@ char *hki_tuned_text(const char *path, bool warn)
                 "the tune file %s is ignored (%s): correct HOCKET_TUNE or the file", path,
                 hki_text_file_error(error));
     if (!warn || !text) return text;
+    uint32_t problems = 0;
     for (hki_tuned_reader r = {.next = text, .machine = hki_this_machine()}; hki_tuned_next(&r);)
-        if (r.problem)
+        if (r.problem && ++problems <= MAX_WARNINGS)
             HKI_LOG(WARN, TUNING, -1, "%s: line %u is ignored: %s", path, r.number, r.problem);
+    if (problems > MAX_WARNINGS)
+        HKI_LOG(WARN, TUNING, -1, "%s: %u more lines are ignored: is it a tune file?", path,
+                problems - MAX_WARNINGS);
     return text;
 }
 
@@ -80,6 +96,7 @@ typedef struct host_rates {
 
 static int merge_links(const char *old, void *arg, char **text)
 {
+    if (hki_tuned_is_foreign(old)) return -EILSEQ;
     const host_rates *rates = arg;
     const hki_layout *l = rates->comm->layout;
     hki_host_rate *links = hki_alloc(l->hosts * sizeof *links);
@@ -99,5 +116,5 @@ void hki_tuned_save_rates(const char *path, const hk_comm *comm, const hki_link_
     const int error = hki_text_file_update(path, merge_links, &(host_rates){comm, of_host});
     if (error)
         HKI_LOG(WARN, TUNING, 0, "HOCKET_TUNE=%s: cannot write the rates of links there (%s)", path,
-                hki_text_file_error(error));
+                error == -EILSEQ ? "not a tune file in UTF-8" : hki_text_file_error(error));
 }

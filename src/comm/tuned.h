@@ -20,5 +20,7 @@ uint32_t hki_tuned_mark(const hki_tuned *);
 uint32_t hki_tuned_load_rate(const char *path, const char *host);
 /* Adds the link rates of the hosts that the file lacks, or warns. */
 void hki_tuned_save_rates(const char *path, const hk_comm *, const hki_link_facts *of_host);
+/* Detects a file that was named by mistake: it has invalid lines and no valid one. */
+bool hki_tuned_is_foreign(const char *text);
 
 #endif

@@ -51,21 +51,10 @@ static void make_folders_of(const char *path)
     }
 }
 
-/* Detects a file that was named by mistake: it has invalid lines and no valid one. */
-static bool is_foreign(const char *text)
-{
-    bool invalid = false;
-    for (hki_tuned_reader r = {.next = text}; hki_tuned_next(&r);) {
-        if (r.kind == HKI_TUNED_HEADER || r.kind == HKI_TUNED_LINK) return false;
-        invalid |= r.kind == HKI_TUNED_INVALID;
-    }
-    return invalid;
-}
-
 static int merge_choices(const char *old, void *arg, char **text)
 {
     const hki_tuned_update *update = arg;
-    if (is_foreign(old)) return -EILSEQ;
+    if (hki_tuned_is_foreign(old)) return -EILSEQ;
     if (!update->measured) return 0;
     *text = hki_tuned_merge_choices(old, update);
     if (!*text) return -ENOMEM;

@@ -119,5 +119,6 @@ const char *hki_text_file_error(int error)
 {
     if (error == -EILSEQ) return "not UTF-8 text";
     if (error == -EINVAL) return "not a regular file";
+    if (error == -EFBIG) return "too large: the limit is 1 MiB";
     return error == -EAGAIN ? "locked by another process" : strerror(-error);
 }
