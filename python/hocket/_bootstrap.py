@@ -148,7 +148,7 @@ class _File:
     def get(self, key: str) -> bytes:
         try:
             with open(self.path, "rb") as f:
-                return f.read()
+                return f.read(ctypes.sizeof(Id) + 1)  # a longer file is no id
         except FileNotFoundError:
             return b""
 

@@ -16,7 +16,8 @@ typedef struct parser {
     const char *text, *end; /* all of it */
     const char *next;       /* the line after this one */
     const char *at, *stop;  /* what is left of this one */
-    size_t line;
+    const char *first;      /* where this plan starts */
+    size_t line;            /* from there */
     char newline; /* CR only in a text without any LF */
     hki_plan *p;
     char *error;
@@ -24,13 +25,22 @@ typedef struct parser {
     size_t chunks, width; /* as the text says; width 0: it does not */
 } parser;
 
+/* Earlier lines are counted only for an error: a text may have thousands of plans. */
+static size_t line_number(const parser *c)
+{
+    size_t line = c->line;
+    for (const char *t = c->text; (t = memchr(t, c->newline, (size_t)(c->first - t))); t++)
+        line++;
+    return hki_max(line, 1);
+}
+
 static bool bad(parser *c, const char *format, ...) __attribute__((format(printf, 2, 3)));
 static bool bad(parser *c, const char *format, ...)
 {
     va_list args;
     if (c->status) return false;
     c->status = HK_INVALID;
-    const int n = snprintf(c->error, HKI_TEXT_ERROR, "line %zu: ", hki_max(c->line, 1));
+    const int n = snprintf(c->error, HKI_TEXT_ERROR, "line %zu: ", line_number(c));
     va_start(args, format);
     vsnprintf(c->error + n, (size_t)(HKI_TEXT_ERROR - n), format, args);
     va_end(args);
@@ -40,7 +50,7 @@ static bool bad(parser *c, const char *format, ...)
 static bool no_memory(parser *c)
 {
     if (!c->status)
-        snprintf(c->error, HKI_TEXT_ERROR, "line %zu: no memory for the plan", hki_max(c->line, 1));
+        snprintf(c->error, HKI_TEXT_ERROR, "line %zu: no memory for the plan", line_number(c));
     c->status = HK_NO_MEMORY;
     return false;
 }
@@ -567,8 +577,7 @@ hk_status hki_plan_parse(const char *text, size_t len, size_t *used, hki_plan *o
                 .p = out,
                 .error = error};
     *error = 0;
-    for (const char *t = text; (t = memchr(t, c.newline, (size_t)(c.next - t))); t++)
-        c.line++;
+    c.first = c.next;
     if (len >= 2 && (!memcmp(text, "\xff\xfe", 2) || !memcmp(text, "\xfe\xff", 2)))
         bad(&c, "the text is UTF-16: save it as UTF-8");
     if (!*used && !known_version(c)) c.status = HK_INVALID;

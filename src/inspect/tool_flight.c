@@ -10,6 +10,8 @@
 
 #include <hocket/unstable/flight.h>
 
+#define MAX_RECORD_BYTES (1 << 20)
+
 typedef struct record_scan {
     hk_tool_flight_file_fn *visit;
     void *arg;
@@ -42,6 +44,9 @@ static void read_record(const hki_record_file *file, void *arg)
     const record_scan *scan = arg;
     if (scan->only_own && !file->own) return;
     char error[HK_TOOL_TEXT] = "";
+    if (file->bytes > MAX_RECORD_BYTES)
+        return scan->visit(file->path, NULL, "it is larger than a flight record's limit of 1 MiB",
+                           scan->arg);
     const bool in_use = hki_record_file_in_use(file->path);
     if (in_use && strstr(file->path, HKI_FLIGHT_COPY)) return; /* a link to a live record */
     const ssize_t n = hki_file_read(file->path, scan->buffer, sizeof(hki_flight_record),

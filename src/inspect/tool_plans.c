@@ -220,21 +220,48 @@ static bool one_call(const hk_tool_plans *t, char error[HK_TOOL_TEXT])
     return true;
 }
 
-HK_API hk_tool_plans *hk_tool_plans_read(const char *text, size_t len, char error[HK_TOOL_TEXT])
+/* The caller frees *t, also after an error. */
+static bool read_plans(const char *text, size_t len, hk_tool_plans **t, char error[HK_TOOL_TEXT])
 {
-    hk_tool_plans *t = NULL;
     hki_plan p;
     size_t used = 0;
     bool ok = true;
     hki_plan_init(&p);
     *error = 0;
     do
-        ok = !hki_plan_parse(text, len, &used, &p, error) && place(&t, &p, error);
+        ok = !hki_plan_parse(text, len, &used, &p, error) && place(t, &p, error);
     while (ok && used < len);
     hki_plan_fini(&p);
-    if (ok && one_call(t, error) && name_hosts(t, t->plans->call.layout, error)) return t;
+    return ok;
+}
+
+HK_API hk_tool_plans *hk_tool_plans_read(const char *text, size_t len, char error[HK_TOOL_TEXT])
+{
+    hk_tool_plans *t = NULL;
+    if (read_plans(text, len, &t, error) && one_call(t, error) &&
+        name_hosts(t, t->plans->call.layout, error))
+        return t;
     hk_tool_plans_free(t);
     return NULL;
+}
+
+/* Reads whole lines only. It also leaves out last lines that count chunks or blocks, since those
+ * are checked against each other. */
+int hk_tool_plans_may_start(const char *text, size_t len, char error[HK_TOOL_TEXT])
+{
+    const char *end = text + len;
+    for (const char *at = end; at > text + len / 2; at--) {
+        if (at[-1] != '\n' && at[-1] != '\r') continue;
+        const size_t line_bytes = (size_t)(end - at);
+        const bool is_left_out = end == text + len || memmem(at, line_bytes, "block", 5) ||
+                                 memmem(at, line_bytes, "chunks", 6) || line_bytes < 2;
+        if (!is_left_out) break;
+        end = at;
+    }
+    hk_tool_plans *t = NULL;
+    const bool ok = read_plans(text, (size_t)(end - text), &t, error);
+    hk_tool_plans_free(t);
+    return ok;
 }
 
 /* ---- What they are */

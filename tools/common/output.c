@@ -23,6 +23,13 @@ int output_text(FILE *stream, const char *text, hk_tool_syntax syntax)
     return write_escaped(stream, text, strlen(text), syntax);
 }
 
+const char *output_escaped(const char *text)
+{
+    static char escaped[4096];
+    hk_tool_escape(escaped, sizeof escaped, text, strlen(text), HK_TOOL_TERMINAL);
+    return escaped;
+}
+
 void output_json(FILE *stream, const char *text)
 {
     fputc('"', stream);

@@ -20,5 +20,8 @@ char *output_ranges(char *text, size_t bytes, const bool *has, int n, int shorte
 /* Replaces stderr by a line-buffered stream that escapes everything but newlines. This covers the
  * messages of argp and getopt too. The file descriptor, which ranks inherit, is not affected. */
 void output_escape_stderr(void);
+/* Escapes a name for one line of a message; the filter of stderr would let its newlines pass. The
+ * result is valid until the next call. */
+const char *output_escaped(const char *text);
 
 #endif

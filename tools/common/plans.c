@@ -2,22 +2,11 @@
  * Options, input and output of the commands that work on plans. */
 #include "plans.h"
 
+#include "input.h"
+
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
-
-static char *read_all(const char *path, size_t *len)
-{
-    FILE *f = strcmp(path, "-") ? fopen(path, "r") : stdin;
-    char *text = tool_grow(NULL, 0, 1);
-    *len = 0;
-    if (!f) tool_fail(TOOL_USAGE, "%s: neither an operation nor a file: %s", path, strerror(errno));
-    for (int c; (c = getc(f)) != EOF; text = tool_grow(text, *len, 1))
-        text[(*len)++] = (char)c;
-    if (ferror(f)) tool_fail(TOOL_USAGE, "%s: %s", path, strerror(errno));
-    if (f != stdin) fclose(f);
-    return text;
-}
 
 uint32_t plan_hosts(struct argp_state *state, const char *text)
 {
@@ -88,9 +77,14 @@ void plan_print_uplinks(const hk_tool_rates *rates)
 
 hk_tool_plans *plan_read(const char *path)
 {
+    /* `hocket plan` prints up to half of this, for 4096 ranks. */
+    static const input_format format = {"a plan file", UINT64_C(8) << 30, hk_tool_plans_may_start};
     char error[HK_TOOL_TEXT];
     size_t len;
-    char *text = read_all(path, &len);
+    FILE *f = strcmp(path, "-") ? fopen(path, "r") : stdin;
+    if (!f) tool_fail(TOOL_USAGE, "%s: neither an operation nor a file: %s", path, strerror(errno));
+    char *text = input_read(f, path, &format, &len);
+    if (f != stdin) fclose(f);
     hk_tool_plans *plans = hk_tool_plans_read(text, len, error);
     free(text);
     if (!plans) tool_fail(TOOL_USAGE, "%s: %s", path, error);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tool.h"
 
+#include "output.h"
+
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -24,10 +26,10 @@ void tool_fail(int code, const char *format, ...)
 {
     va_list args;
     va_start(args, format);
-    fprintf(stderr, "%s: ", command);
-    vfprintf(stderr, format, args);
+    char *text;
+    if (vasprintf(&text, format, args) < 0) text = NULL;
     va_end(args);
-    fputc('\n', stderr);
+    output_line(stderr, "%s: %s", command, text ? text : "out of memory");
     is_failing = true;
     exit(code);
 }

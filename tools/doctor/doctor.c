@@ -24,14 +24,16 @@ static struct {
 
 static void take_folder(struct argp_state *state, char *text)
 {
-    if (given.trace.folder) argp_error(state, "only one folder is possible: remove '%s'", text);
+    if (given.trace.folder)
+        argp_error(state, "only one folder is possible: remove '%s'", output_escaped(text));
     given.trace.folder = text;
 }
 
 static void check(struct argp_state *state)
 {
     if (given.trace.folder && given.ranks)
-        argp_error(state, "-n starts a job, and '%s' is a trace: remove one", given.trace.folder);
+        argp_error(state, "-n starts a job, and '%s' is a trace: remove one",
+                   output_escaped(given.trace.folder));
     if (!given.trace.folder && (given.trace.job || given.trace.partial))
         argp_error(state, "%s is for a trace: give its folder",
                    given.trace.job ? "--job" : "--partial");
@@ -100,6 +102,7 @@ static int check_trace(void)
     trace_checklist(&job, &analysis, &given.trace, &list);
     if (analysis.training.steps && !given.json) checklist_sort(&list);
     trace_analysis_free(&analysis);
+    if (job.stopped) fprintf(given.json ? stderr : stdout, "%s.\n", job.stopped);
     print(&list);
     trace_free(&job);
     return checklist_problems(&list) ? DOCTOR_PROBLEMS : TOOL_OK;

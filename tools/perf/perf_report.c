@@ -153,7 +153,8 @@ int perf_report_end(perf_run *r)
             r->o->options.wire, (double)s.plain_bytes / (double)s.encoded_bytes, s.encoding_error,
             (double)s.encoding_ns / 1e6);
     if (r->rank == 0 && r->o->json && !write_json(r)) {
-        fprintf(stderr, "hocket perf: cannot write '%s': %s\n", r->o->json, strerror(errno));
+        fprintf(stderr, "hocket perf: cannot write '%s': %s\n", output_escaped(r->o->json),
+                strerror(errno));
         return TOOL_USAGE;
     }
     if (!wrong) return TOOL_OK;

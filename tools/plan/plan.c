@@ -68,7 +68,8 @@ static void check(struct argp_state *state)
 static void take_word(struct argp_state *state, char *text)
 {
     if (state->arg_num == 2)
-        argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
+        argp_error(state, "only an operation and an algorithm are possible: remove '%s'",
+                   output_escaped(text));
     words[state->arg_num] = text;
 }
 

@@ -252,7 +252,8 @@ static void take_language(struct argp_state *state, char *text)
 static void take_word(struct argp_state *state, char *text)
 {
     if (state->arg_num == 2)
-        argp_error(state, "only an operation and an algorithm are possible: remove '%s'", text);
+        argp_error(state, "only an operation and an algorithm are possible: remove '%s'",
+                   output_escaped(text));
     given.words[state->arg_num] = text;
 }
 

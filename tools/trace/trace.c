@@ -2,6 +2,8 @@
  * hocket trace: reports what the ranks did when, from the files that HOCKET_TRACE has written. */
 #include "trace_page.h"
 
+#include "common/output.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -14,7 +16,7 @@ static const char *page_path; /* NULL: in the folder */
 static void take_folder(struct argp_state *state, char *text)
 {
     if (given.folder)
-        argp_error(state, "only one folder is possible: remove '%s'%s", text,
+        argp_error(state, "only one folder is possible: remove '%s'%s", output_escaped(text),
                    wants_page ? ", or name the page as in --html=FILE" : "");
     given.folder = text;
 }
@@ -79,9 +81,9 @@ static int report_with_page(const trace_job *job, const trace_analysis *analysis
     fflush(stdout);
     if (error)
         fprintf(stderr, "hocket trace: cannot write '%s': %s; name another file with --html=FILE\n",
-                path, strerror(error));
+                output_escaped(path), strerror(error));
     else
-        fprintf(stderr, "hocket trace: wrote %s\n", path);
+        fprintf(stderr, "hocket trace: wrote %s\n", output_escaped(path));
     return error ? TOOL_USAGE : TOOL_OK;
 }
 
@@ -103,7 +105,8 @@ static int run(int argc, char **argv)
     else
         trace_report(&job, &analysis, &given, stdout);
     if (given.json && !trace_write_json(&job, given.json)) {
-        fprintf(stderr, "hocket trace: cannot write '%s': %s\n", given.json, strerror(errno));
+        fprintf(stderr, "hocket trace: cannot write '%s': %s\n", output_escaped(given.json),
+                strerror(errno));
         code = TOOL_USAGE;
     }
     trace_analysis_free(&analysis);

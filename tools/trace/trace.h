@@ -57,7 +57,8 @@ typedef struct trace_job {
     trace_use *uses;     /* by communicator, sequence, rank: good ones only */
     trace_clock *clocks; /* the first one is the reference */
     uint64_t dropped;
-    size_t partial; /* files without an end */
+    size_t partial;      /* files without an end */
+    const char *stopped; /* says why a rank's trace has stopped early; NULL: none has */
 } trace_job;
 
 /* Returns an owner's events of the kinds `first` to `last`, by start time. The caller frees. */

@@ -221,7 +221,9 @@ static void write_notes(const trace_job *job, trace_analysis *a)
     bool comparable = true;
     for (size_t c = 0; c < job->nclocks; c++)
         comparable &= job->clocks[c].tied;
-    if (a->partial) note(a, "The trace is partial: the figures cover only what was recorded");
+    if (a->partial)
+        note(a, "%s: the figures cover only what was recorded",
+             job->stopped ? job->stopped : "The trace is partial");
     if (a->training.steps)
         note_training(a);
     else
@@ -266,7 +268,7 @@ void trace_analyze(const trace_job *job, trace_analysis *a)
     for (size_t owner = 0; owner < a->nranks; owner++)
         add_figures(&a->total, &a->ranks[owner].figures);
     count_communicators(job, a);
-    a->partial = a->missing_files || job->partial || job->dropped;
+    a->partial = a->missing_files || job->partial || job->dropped || job->stopped;
     word_finding(job, a);
     write_notes(job, a);
 }

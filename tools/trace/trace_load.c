@@ -7,24 +7,32 @@
 
 #include <dirent.h>
 #include <errno.h>
+#include <fcntl.h>
 #include <fnmatch.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 /* ---- One file */
 
-static uint8_t *contents(const char *path, size_t *len)
+/* Maps a file, so that no more of it is read than is valid. Returns why it is no trace, or NULL. */
+static const char *map_file(const char *path, void **bytes, size_t *len)
 {
     struct stat s;
+    *bytes = NULL;
     *len = 0;
-    if (stat(path, &s) || !S_ISREG(s.st_mode)) return NULL;
-    FILE *f = fopen(path, "rb");
-    if (!f) tool_fail(TOOL_USAGE, "%s: %s", path, strerror(errno));
-    uint8_t *bytes = tool_alloc((size_t)s.st_size);
-    *len = fread(bytes, 1, (size_t)s.st_size, f);
-    fclose(f);
-    return bytes;
+    if (stat(path, &s)) return strerror(errno);
+    if (!S_ISREG(s.st_mode)) return "it is not a regular file";
+    if ((uint64_t)s.st_size > HK_TRACE_MAX_BYTES)
+        return "it is larger than a trace's limit of 64 GiB";
+    if (!(*len = (size_t)s.st_size)) return NULL;
+    const int fd = open(path, O_RDONLY | O_CLOEXEC);
+    if (fd < 0 || (*bytes = mmap(NULL, *len, PROT_READ, MAP_PRIVATE, fd, 0)) == MAP_FAILED)
+        tool_fail(TOOL_USAGE, "%s: %s", path, strerror(errno));
+    close(fd);
+    return NULL;
 }
 
 /* Returns false, with a warning, for a file without a valid header. */
@@ -32,14 +40,16 @@ static bool read_file(trace_file *file, bool partial)
 {
     char error[HK_TOOL_TEXT];
     size_t len;
-    uint8_t *bytes = contents(file->path, &len);
+    void *bytes;
+    const char *foreign = map_file(file->path, &bytes, &len);
     hk_tool_trace *h = &file->head;
-    if (!hk_tool_trace_read(bytes, len, partial, h, error)) {
+    if (foreign || !hk_tool_trace_read(bytes, len, partial, h, error)) {
         char worse[HK_TOOL_TEXT];
         if (hk_tool_trace_read(bytes, len, 1, h, worse))
             tool_fail(TOOL_USAGE, "%s: %s; --partial takes what is there", file->path, error);
-        output_line(stderr, "%s: skipped %s: %s", tool_name(), file->path, error);
-        free(bytes);
+        output_line(stderr, "%s: skipped %s: %s", tool_name(), file->path,
+                    foreign ? foreign : error);
+        if (bytes) munmap(bytes, len);
         return false;
     }
     file->events = tool_alloc(h->events * sizeof *file->events);
@@ -48,7 +58,7 @@ static bool read_file(trace_file *file, bool partial)
         if (!h->whole && file->events[i].end_ns > h->to_ns) h->to_ns = file->events[i].end_ns;
     }
     if (h->to_ns < h->from_ns) h->to_ns = h->from_ns;
-    free(bytes);
+    munmap(bytes, len);
     return true;
 }
 
@@ -142,7 +152,7 @@ static void list_jobs(const trace_job *j, const trace_options *o, long njobs)
     fprintf(stderr,
             "%s: %s: files of %ld jobs; choose one with --job, or give each run a folder of its "
             "own\n",
-            tool_name(), o->folder, njobs);
+            tool_name(), output_escaped(o->folder), njobs);
     long n = 0;
     for (uint32_t id = 0; id < j->nowners; id++) {
         size_t owners = 0;
@@ -176,6 +186,19 @@ static int by_rank(const void *a, const void *b)
     return x->key < y->key ? -1 : x->key > y->key;
 }
 
+/* Returns a sentence if the file's trace has stopped early, or else NULL. */
+static const char *why_stopped(const trace_file *f)
+{
+    const hk_tool_event *last = f->head.events ? &f->events[f->head.events - 1] : NULL;
+    if (!last || last->kind != HK_EVENT_COUNTER) return NULL;
+    if (!strcmp(last->name, HK_COUNTER_STOPPED_AT_LIMIT))
+        return "The trace stopped at its size limit (HOCKET_TRACE_BYTES or ulimit -f), so later "
+               "events are lost";
+    if (!strcmp(last->name, HK_COUNTER_STOPPED_FOR_DISK))
+        return "The trace stopped to leave room on its disk, so later events are lost";
+    return NULL;
+}
+
 static void keep_job(trace_job *j, uint32_t id)
 {
     size_t n = 0;
@@ -198,6 +221,7 @@ static void keep_job(trace_job *j, uint32_t id)
                 f->owner = (uint32_t)k;
         j->dropped += f->head.dropped;
         j->partial += !f->head.whole;
+        if (!j->stopped) j->stopped = why_stopped(f);
     }
 }
 

@@ -2,6 +2,8 @@
  * The ranks of hocket tune. All do the same, and decide by times on which they have agreed. */
 #include "tune.h"
 
+#include "common/output.h"
+
 #include "perf/perf.h"
 
 #include <stdio.h>
@@ -320,7 +322,7 @@ static bool report(const tune_job *j)
     for (size_t i = 0; i < j->n; i++)
         add_choice(j, &j->cases[i], &measured[i], 0);
     if (hk_tool_tuned_merge(j->o->file, measured, j->n, choices, n, error)) return true;
-    fprintf(stderr, "hocket tune: %s\n", error);
+    fprintf(stderr, "hocket tune: %s\n", output_escaped(error));
     return false;
 }
 

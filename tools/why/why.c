@@ -34,8 +34,9 @@ static void take_argument(struct argp_state *state, char *text)
         return;
     }
     if (exists && strchr(text, '.'))
-        argp_error(state, "'%s' is a file: give the folder that has the records", text);
-    if (given.job) argp_error(state, "only one job is possible: remove '%s'", text);
+        argp_error(state, "'%s' is a file: give the folder that has the records",
+                   output_escaped(text));
+    if (given.job) argp_error(state, "only one job is possible: remove '%s'", output_escaped(text));
     given.job = text;
 }
 
@@ -235,7 +236,7 @@ static int run(int argc, char **argv)
     fflush(stdout);
     if (jobs.unreadable)
         fprintf(stderr, "hocket why: ignored %zu unreadable file%s: %s\n", jobs.unreadable,
-                jobs.unreadable == 1 ? "" : "s, among them", jobs.problem);
+                jobs.unreadable == 1 ? "" : "s, among them", output_escaped(jobs.problem));
     for (c = causes; c < causes + n; c++)
         cause_free(c);
     free(causes);

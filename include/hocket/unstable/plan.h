@@ -181,6 +181,8 @@ HK_API hk_tool_plans *hk_tool_plans_build(const hk_tool_call *call, uint32_t ran
 #define HK_TOOL_PLAN_FORMAT 1
 /* Reads plans from text (docs/internals/plan.md) that has one plan for each rank, in any order. */
 HK_API hk_tool_plans *hk_tool_plans_read(const char *text, size_t len, char error[HK_TOOL_TEXT]);
+/* Returns whether a file of plans may start with this text, which has many lines. */
+int hk_tool_plans_may_start(const char *text, size_t len, char error[HK_TOOL_TEXT]);
 HK_API void hk_tool_plans_free(hk_tool_plans *plans);
 /* Returns the call, whose strings are valid as long as the plans; the number of steps of the
  * longest plan; and the number of blocks of a rank's output. */
