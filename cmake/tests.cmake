@@ -120,7 +120,8 @@ endforeach()
 
 # corpus_test has all fuzz targets under their own names. fuzz/run builds one with libFuzzer.
 add_library(fuzzed_tools STATIC tools/topo/capture.c tools/topo/tree.c tools/common/output.c
-            tools/common/tool.c tools/topo/devices.c tools/topo/matrix.c tools/topo/pci.c)
+            tools/common/tool.c tools/topo/devices.c tools/topo/matrix.c tools/topo/pci.c
+            tools/topo/xml.c)
 file(GLOB DOCTOR_CHECKS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/doctor/doctor*checks.c)
 target_sources(fuzzed_tools PRIVATE ${DOCTOR_CHECKS} tools/doctor/doctor_job.c
                tools/common/checklist.c)

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Any text can be read as a topology capture. */
+ * Any bytes are read as a topology capture, or refused with a cause. */
 #include "topo/devices.h"
 #include "target.h"
 
@@ -16,12 +16,17 @@ static void free_nodes(topo_node *node)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     topo_node root = {0};
-    char *text = strndup(size ? (const char *)data : "", size);
-    read_machine(&root, text);
+    char error[HK_TOOL_TEXT] = "";
+    const char *text = size ? (const char *)data : "";
+    capture_element *document = xml_parse(text, size, error);
+    if (!document && !*error) abort();
+    if (!document) return 0;
+    if (!xml_may_start(text, size, error)) abort();
+    read_machine(&root, document);
     free_nodes(root.child);
-    char *matrix = matrix_text(text);
+    char *matrix = matrix_text(document);
     if (strchr(matrix, '\033')) abort();
     free(matrix);
-    free(text);
+    capture_free(document);
     return 0;
 }

@@ -15,7 +15,7 @@ int devices_bitmap(const char *bitmap, bool has[MOST])
     const char *end = bitmap + strspn(bitmap, "0123456789abcdefx,");
     for (const char *at = bitmap; at < end; at++)
         word += *at == ',';
-    for (const char *at = bitmap; at < end; at += strcspn(at, ",\"") + 1, word--) {
+    for (const char *at = bitmap; at < end; at += strcspn(at, ",") + 1, word--) {
         const unsigned long bits = strtoul(at, NULL, 16);
         for (size_t bit = 0; word < MOST / 32 && bit < 32; bit++) {
             has[word * 32 + bit] = bits >> bit & 1;
@@ -39,10 +39,10 @@ static pci_address parse_address(char **text)
     return address;
 }
 
-static pci_address address_attribute(const char *tag, const char *name)
+static pci_address address_attribute(const capture_element *tag, const char *name)
 {
     char text[TEXT], *at = text;
-    capture_attribute(tag, name, text);
+    snprintf(text, sizeof text, "%s", capture_get(tag, name));
     return parse_address(&at);
 }
 
@@ -85,11 +85,11 @@ typedef struct device_scope {
     int device; /* an index, or -1 outside of a GPU or NIC */
 } device_scope;
 
-static void read_info(topo_devices *devices, const device_scope *scope, const char *tag)
+static void read_info(topo_devices *devices, const device_scope *scope, const capture_element *tag)
 {
-    char name[TEXT], value[TEXT];
-    capture_attribute(tag, "name", name);
-    capture_attribute(tag, "value", value);
+    const char *name = capture_get(tag, "name");
+    char value[TEXT];
+    snprintf(value, sizeof value, "%s", capture_get(tag, "value"));
     if (!strcmp(name, "NVMLDevice")) read_nvml_device(devices, value);
     if (!strcmp(name, "NVLink")) read_nvlink(devices, value);
     if (strcmp(name, "PCIDevice") != 0 || scope->device < 0) return;
@@ -97,12 +97,12 @@ static void read_info(topo_devices *devices, const device_scope *scope, const ch
     if (device->kind == GPU && !*device->name) snprintf(device->name, TEXT, "%s", value);
 }
 
-static void read_pci_device(topo_devices *devices, device_scope *scope, const char *tag)
+static void read_pci_device(topo_devices *devices, device_scope *scope, const capture_element *tag)
 {
-    char type[TEXT]; /* "0302 [10de:2330] ...": the class, and the vendor and model */
+    /* "0302 [10de:2330] ...": the class, and the vendor and model */
+    const char *type = capture_get(tag, "pci_type");
     const pci_address address = address_attribute(tag, "pci_busid");
-    const unsigned long base_class = strtoul(capture_attribute(tag, "pci_type", type), NULL, 16) >>
-                                     8;
+    const unsigned long base_class = strtoul(type, NULL, 16) >> 8;
     const char *ids = strchr(type, '[');
     const unsigned vendor = ids ? (unsigned)strtoul(ids + 1, NULL, 16) : 0;
     /* The display controllers of other vendors are those of BMCs and virtual machines. */
@@ -116,17 +116,15 @@ static void read_pci_device(topo_devices *devices, device_scope *scope, const ch
 }
 
 /* Updates `scope`, a copy of the parent's, for the object of `tag`. */
-static void read_object(topo_devices *devices, device_scope *scope, const char *tag)
+static void read_object(topo_devices *devices, device_scope *scope, const capture_element *tag)
 {
-    char type[TEXT], name[TEXT];
     bool has[MOST];
     pci_location *at = &scope->location;
-    const char *nodes = capture_value(tag, "nodeset");
-    capture_attribute(tag, "type", type);
+    const char *nodes = capture_get(tag, "nodeset"), *type = capture_get(tag, "type");
     /* hwloc attaches a device to the whole machine if it does not know the NUMA node. */
-    if (nodes && (strcmp(type, "Machine") != 0 || devices_bitmap(nodes, has) == 1)) {
+    if (*nodes && (strcmp(type, "Machine") != 0 || devices_bitmap(nodes, has) == 1)) {
         at->nodes = nodes;
-        at->cpus = capture_value(tag, "cpuset");
+        at->cpus = capture_get(tag, "cpuset");
     }
     if (!strcmp(type, "Bridge") && at->bridge_count < MAX_BRIDGES) {
         const char *identity = at->bridge_count ? "pci_busid" : "bridge_pci";
@@ -137,8 +135,7 @@ static void read_object(topo_devices *devices, device_scope *scope, const char *
         topo_device *nic = &devices->all[scope->device];
         const size_t used = strlen(nic->name);
         if (nic->kind == NETWORK)
-            snprintf(nic->name + used, TEXT - used, used ? " %s" : "%s",
-                     capture_attribute(tag, "name", name));
+            snprintf(nic->name + used, TEXT - used, used ? " %s" : "%s", capture_get(tag, "name"));
     }
 }
 
@@ -162,19 +159,24 @@ static void number_devices(topo_devices *devices)
     }
 }
 
-topo_devices devices_read(const char *capture)
+static void read_children(topo_devices *devices, const device_scope *scope,
+                          const capture_element *parent)
+{
+    for (const capture_element *tag = parent->child; tag; tag = tag->next) {
+        if (tag->is_info) {
+            read_info(devices, scope, tag);
+            continue;
+        }
+        device_scope inner = *scope;
+        read_object(devices, &inner, tag);
+        read_children(devices, &inner, tag);
+    }
+}
+
+topo_devices devices_read(const capture_element *capture)
 {
     topo_devices devices = {0};
-    device_scope scopes[DEPTH] = {{.device = -1}};
-    int depth = 0;
-    for (const char *tag = capture; (tag = strchr(tag, '<')); tag++) {
-        if (!strncmp(tag, "</object", 8) && depth) depth--;
-        if (!strncmp(tag, "<info ", 6)) read_info(&devices, &scopes[depth], tag);
-        if (strncmp(tag, "<object ", 8) != 0 || depth + 1 == DEPTH) continue;
-        scopes[depth + 1] = scopes[depth];
-        read_object(&devices, &scopes[depth + 1], tag);
-        if (tag[strcspn(tag, ">") - 1] != '/') depth++;
-    }
+    read_children(&devices, &(device_scope){.device = -1}, capture);
     number_devices(&devices);
     return devices;
 }

@@ -37,21 +37,20 @@ typedef struct topo_devices {
     int count, gpus;
 } topo_devices;
 
-/* Reads the devices of any text. The result points into `capture`; the caller frees `all`. */
-topo_devices devices_read(const char *capture);
+/* Reads the devices of any document. The result points into `capture`; the caller frees `all`. */
+topo_devices devices_read(const capture_element *capture);
 /* Sets `has` to the members of a bitmap of a pci_location. Returns their number. */
 int devices_bitmap(const char *bitmap, bool has[MOST]);
 
 /* Returns the connection matrix of the GPUs and NVML's errors as lines, escaped for a terminal, or
  * "" if the capture has neither. The caller frees the text. */
-char *matrix_text(const char *capture);
+char *matrix_text(const capture_element *capture);
 
-/* Returns a copy of this machine's capture with NVML's GPUs, NVLinks and errors, if NVML is
- * installed. The caller owns it. */
-char *nvml_annotate(const char *capture);
+/* Appends NVML's GPUs, NVLinks and errors to this machine's object, if NVML is installed. */
+void nvml_annotate(capture_element *machine);
 
-/* Writes the GPUs and network interfaces in /sys as objects of a capture. */
-void pci_write_devices(FILE *out);
+/* Adds the GPUs and network interfaces in /sys. */
+void pci_add_devices(capture_element *machine);
 bool pci_is_nvswitch(const char *address);
 
 #endif

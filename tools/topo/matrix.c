@@ -153,17 +153,17 @@ static void print_matrix(FILE *out, const topo_devices *devices)
         if (used[path]) fprintf(out, "%-6s %s\n", paths[path].name, paths[path].meaning);
 }
 
-static void print_errors(FILE *out, const char *capture)
+static void print_errors(FILE *out, const capture_element *parent, int *printed)
 {
-    static const char error[] = "<info name=\"NVMLError\"";
-    char text[TEXT];
-    const char *first = strstr(capture, error);
-    if (first) fputc('\n', out);
-    for (const char *tag = first; tag; tag = strstr(tag + 1, error))
-        output_line(out, "NVML error: %s", capture_attribute(tag, "value", text));
+    for (const capture_element *e = parent->child; e; e = e->next) {
+        print_errors(out, e, printed);
+        if (!e->is_info || strcmp(capture_get(e, "name"), "NVMLError") != 0) continue;
+        if (!(*printed)++) fputc('\n', out);
+        output_line(out, "NVML error: %s", capture_get(e, "value"));
+    }
 }
 
-char *matrix_text(const char *capture)
+char *matrix_text(const capture_element *capture)
 {
     char *text = NULL;
     size_t bytes;
@@ -171,7 +171,7 @@ char *matrix_text(const char *capture)
     if (!out) tool_fail(TOOL_COMMUNICATOR, "out of memory");
     const topo_devices devices = devices_read(capture);
     if (devices.gpus) print_matrix(out, &devices);
-    print_errors(out, capture);
+    print_errors(out, capture, &(int){0});
     free(devices.all);
     fclose(out);
     return text;

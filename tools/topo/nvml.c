@@ -21,7 +21,7 @@ typedef struct nvml_device *nvml_handle;
 #define DECLARE(result, name, ...) static result (*name)(__VA_ARGS__);
 FUNCTIONS(DECLARE)
 
-__attribute__((format(printf, 3, 4))) static void write_info(FILE *out, const char *name,
+__attribute__((format(printf, 3, 4))) static void write_info(capture_element *out, const char *name,
                                                              const char *format, ...)
 {
     char value[TEXT];
@@ -29,22 +29,11 @@ __attribute__((format(printf, 3, 4))) static void write_info(FILE *out, const ch
     va_start(args, format);
     vsnprintf(value, sizeof value, format, args);
     va_end(args);
-    fprintf(out, "\n    <info name=\"%s\" value=\"", name);
-    /* Not output_text: hwloc's built-in parser drops a value with numeric references. */
-    for (const char *at = value; *at; at++) {
-        static const char special[] = "<>&\"", *const entities[] = {"&lt;", "&gt;", "&amp;",
-                                                                    "&quot;"};
-        const char *found = strchr(special, *at);
-        if (found)
-            fputs(entities[found - special], out);
-        else
-            fputc(*at >= ' ' && *at <= '~' ? *at : '?', out);
-    }
-    fputs("\"/>", out);
+    capture_add_info(out, name, value);
 }
 
 /* Records a failure of `function` on the GPU `index`, or on none if that is negative. */
-static bool failed(FILE *out, int index, const char *function, unsigned status)
+static bool failed(capture_element *out, int index, const char *function, unsigned status)
 {
     if (status == NVML_OK) return false;
     if (index < 0)
@@ -66,7 +55,7 @@ static void *find(void *library, const char *name, const char **missing)
     return function;
 }
 
-static bool load(FILE *out)
+static bool load(capture_element *out)
 {
     const char *missing = NULL;
     void *library = dlopen("libnvidia-ml.so.1", RTLD_NOW | RTLD_LOCAL);
@@ -84,7 +73,8 @@ static const char *address_of(const nvml_pci_info *pci, char text[TEXT])
 }
 
 /* Returns the PEER of an active link, or NULL after recording an error. */
-static const char *link_peer(FILE *out, int index, nvml_handle gpu, unsigned link, char text[TEXT])
+static const char *link_peer(capture_element *out, int index, nvml_handle gpu, unsigned link,
+                             char text[TEXT])
 {
     unsigned type = NVML_PEER_UNKNOWN;
     nvml_pci_info pci = {0};
@@ -111,7 +101,7 @@ static unsigned read_link_state(nvml_handle gpu, unsigned link, unsigned *state)
     return NVML_OK;
 }
 
-static void write_gpu(FILE *out, int index)
+static void write_gpu(capture_element *out, int index)
 {
     char address[TEXT], text[TEXT], model[NVML_NAME_BYTES] = "";
     nvml_handle gpu = NULL;
@@ -131,27 +121,12 @@ static void write_gpu(FILE *out, int index)
     }
 }
 
-static void write_gpus(FILE *out)
+void nvml_annotate(capture_element *machine)
 {
     unsigned count = 0;
-    if (!load(out) || failed(out, -1, "nvmlInit_v2", nvmlInit_v2())) return;
-    if (!FAILS(out, -1, nvmlDeviceGetCount_v2, &count))
+    if (!load(machine) || failed(machine, -1, "nvmlInit_v2", nvmlInit_v2())) return;
+    if (!FAILS(machine, -1, nvmlDeviceGetCount_v2, &count))
         for (unsigned index = 0; index < count; index++)
-            write_gpu(out, (int)index);
+            write_gpu(machine, (int)index);
     nvmlShutdown();
-}
-
-char *nvml_annotate(const char *capture)
-{
-    const char *machine = strstr(capture, "<object ");
-    const char *inside = strchr(machine, '>') + 1;
-    char *text = NULL;
-    size_t bytes;
-    FILE *out = open_memstream(&text, &bytes);
-    if (!out) tool_fail(TOOL_COMMUNICATOR, "out of memory");
-    fwrite(capture, 1, (size_t)(inside - capture), out);
-    write_gpus(out);
-    fputs(inside, out);
-    fclose(out);
-    return text;
 }

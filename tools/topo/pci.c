@@ -39,52 +39,43 @@ bool pci_is_nvswitch(const char *address)
            read_number(folder, "vendor") == VENDOR_NVIDIA;
 }
 
-static void write_attribute(FILE *out, const char *name, const char *value)
-{
-    fprintf(out, " %s=\"", name);
-    output_text(out, value, HK_TOOL_XML);
-    fputc('"', out);
-}
-
-static void write_numa_node(FILE *out, const char *device)
+static void set_numa_node(capture_element *bridge, const char *device)
 {
     char cpus[BITMAP_BYTES];
     long node = read_number(device, "numa_node");
     if (node < 0 && access("/sys/devices/system/node/node1", F_OK)) node = 0;
     if (node < 0 || node >= MOST) return;
-    fprintf(out, " nodeset=\"0x%08x", 1U << node % 32);
+    char zeros[MOST / 32 * 4 + 1] = "";
     for (long word = 0; word < node / 32; word++)
-        fputs(",0x0", out);
-    fputc('"', out);
-    write_attribute(out, "cpuset", read_line(device, "local_cpus", cpus, sizeof cpus));
+        memcpy(zeros + 4 * word, ",0x0", 5);
+    capture_set(bridge, "nodeset", "0x%08x%s", 1U << node % 32, zeros);
+    capture_set(bridge, "cpuset", "%s", read_line(device, "local_cpus", cpus, sizeof cpus));
 }
 
-/* Opens an object for each bridge in a path such as /sys/devices/pci0000:3a/0000:3a:00.0/DEVICE.
- * Returns their number. */
-static int open_bridges(FILE *out, const char *device)
+/* Adds an object for each bridge in a path such as /sys/devices/pci0000:3a/0000:3a:00.0/DEVICE.
+ * Returns the innermost. */
+static capture_element *add_bridges(capture_element *machine, const char *device)
 {
     char name[TEXT], domain[9], bus[3];
-    int bridges = 0;
+    capture_element *bridge = machine;
     for (const char *at = device, *end; (end = strchr(at, '/')); at = end + 1) {
         snprintf(name, sizeof name, "%.*s", (int)(end - at), at);
-        if (!bridges && sscanf(name, "pci%8[0-9a-f]:%2[0-9a-f]", domain, bus) == 2) {
-            fprintf(out, "<object type=\"Bridge\" bridge_pci=\"%s:[%s-%s]\"", domain, bus, bus);
-            write_numa_node(out, device);
-        } else if (bridges && sscanf(name, "%8[0-9a-f]:%2[0-9a-f]:", domain, bus) == 2) {
-            fputs("<object type=\"Bridge\"", out);
-            write_attribute(out, "pci_busid", name);
-        } else {
-            continue;
+        if (bridge == machine && sscanf(name, "pci%8[0-9a-f]:%2[0-9a-f]", domain, bus) == 2) {
+            bridge = capture_add_object(bridge, "Bridge");
+            capture_set(bridge, "bridge_pci", "%s:[%s-%s]", domain, bus, bus);
+            set_numa_node(bridge, device);
+        } else if (bridge != machine && sscanf(name, "%8[0-9a-f]:%2[0-9a-f]:", domain, bus) == 2) {
+            bridge = capture_add_object(bridge, "Bridge");
+            capture_set(bridge, "pci_busid", "%s", name);
         }
-        fputs(">\n", out);
-        bridges++;
     }
-    return bridges;
+    return bridge;
 }
 
-/* Writes those of `interfaces` that belong to `device`, and empties their paths. If `device` is
- * NULL, writes the remaining ones. */
-static void write_interfaces(FILE *out, const glob_t *interfaces, int type, const char *device)
+/* Adds those of `interfaces` that belong to `device`, and empties their paths. If `device` is NULL,
+ * adds the remaining ones. */
+static void add_interfaces(capture_element *parent, const glob_t *interfaces, int type,
+                           const char *device)
 {
     for (size_t i = 0; i < interfaces->gl_pathc; i++) {
         char *link = interfaces->gl_pathv[i], target[PATH_MAX], name[TEXT];
@@ -92,14 +83,18 @@ static void write_interfaces(FILE *out, const glob_t *interfaces, int type, cons
         /* A virtio device lies below its PCI device. */
         if (device && (!realpath(link, target) || strncmp(target, device, strlen(device)) != 0))
             continue;
-        fprintf(out, "<object type=\"OSDev\" osdev_type=\"%d\" gp_index=\"%zu\"", type, i);
-        write_attribute(out, "name", name);
-        fprintf(out, "><info name=\"Speed\" value=\"%ld\"/></object>\n", hk_tool_link_mbit(name));
+        capture_element *interface = capture_add_object(parent, "OSDev");
+        char speed[24];
+        capture_set(interface, "osdev_type", "%d", type);
+        capture_set(interface, "gp_index", "%zu", i);
+        capture_set(interface, "name", "%s", name);
+        snprintf(speed, sizeof speed, "%ld", hk_tool_link_mbit(name));
+        capture_add_info(interface, "Speed", speed);
         *link = 0;
     }
 }
 
-void pci_write_devices(FILE *out)
+void pci_add_devices(capture_element *machine)
 {
     glob_t devices = {0}, networks = {0}, rdma = {0};
     glob(PCI_DEVICES "/*", 0, NULL, &devices);
@@ -110,18 +105,16 @@ void pci_write_devices(FILE *out)
         if (!realpath(devices.gl_pathv[i], device)) continue;
         const long pci_class = read_number(device, "class") >> 8;
         if (pci_class >> 8 != PCI_DISPLAY && pci_class >> 8 != PCI_NETWORK) continue;
-        const int bridges = open_bridges(out, device);
+        capture_element *o = capture_add_object(add_bridges(machine, device), "PCIDev");
         /* `add` would join it with an interface of the same label and gp_index. */
-        fprintf(out, "<object type=\"PCIDev\" gp_index=\"%zu\"", networks.gl_pathc + i);
-        write_attribute(out, "pci_busid", strrchr(device, '/') + 1);
-        fprintf(out, " pci_type=\"%04lx [%04lx:%04lx]\">\n", pci_class,
-                read_number(device, "vendor"), read_number(device, "device"));
-        write_interfaces(out, &networks, OSDEV_NETWORK, device);
-        write_interfaces(out, &rdma, OSDEV_OPENFABRICS, device);
-        for (int level = 0; level <= bridges; level++)
-            fputs("</object>\n", out);
+        capture_set(o, "gp_index", "%zu", networks.gl_pathc + i);
+        capture_set(o, "pci_busid", "%s", strrchr(device, '/') + 1);
+        capture_set(o, "pci_type", "%04lx [%04lx:%04lx]", pci_class, read_number(device, "vendor"),
+                    read_number(device, "device"));
+        add_interfaces(o, &networks, OSDEV_NETWORK, device);
+        add_interfaces(o, &rdma, OSDEV_OPENFABRICS, device);
     }
-    write_interfaces(out, &networks, OSDEV_NETWORK, NULL);
+    add_interfaces(machine, &networks, OSDEV_NETWORK, NULL);
     globfree(&devices);
     globfree(&networks);
     globfree(&rdma);

@@ -3,6 +3,7 @@
  * hocket topo: draws this machine, and the hosts of a job. */
 #include "devices.h"
 
+#include "common/input.h"
 #include "common/rdma.h"
 
 #include <hocket/unstable/bootstrap.h>
@@ -189,6 +190,69 @@ static const tool_option options[] = {
     {0},
 };
 
+/* A machine with the XML that describes it. */
+typedef struct topo_machine {
+    capture_element *document;
+    const char *xml; /* NULL: the document has all there is */
+    size_t bytes;
+    const capture_element *nvml; /* the first of the elements that the XML lacks */
+} topo_machine;
+
+static topo_machine load_machine(topo_node *root, const char *path)
+{
+    static const input_format format = {"a topology capture", 64 << 20, xml_may_start};
+    char error[HK_TOOL_TEXT];
+    topo_machine m = {0};
+    FILE *file = fopen(path, "re");
+    if (!file) tool_fail(TOOL_USAGE, "no topology in %s: %s", path, strerror(errno));
+    m.xml = input_read(file, path, &format, &m.bytes);
+    fclose(file);
+    m.document = xml_parse(m.xml, m.bytes, error);
+    if (!m.document) tool_fail(TOOL_USAGE, "no topology in %s: %s", path, error);
+    read_machine(root, m.document);
+    return m;
+}
+
+static topo_machine discover_machine(topo_node *root)
+{
+    char error[HK_TOOL_TEXT];
+    bool is_local = true;
+    topo_machine m = {.xml = ask_hwloc(root, &is_local)};
+    m.bytes = m.xml ? strlen(m.xml) : 0;
+    /* Without Expat, /sys still tells how this machine's devices are connected. */
+    m.document = m.xml && (xml_load() || !is_local) ? xml_parse(m.xml, m.bytes, error) : ask_sys();
+    if (!m.document) tool_fail(TOOL_COMMUNICATOR, "hwloc's topology: %s", error);
+    if (!m.xml) {
+        fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so the models and speeds of PCI "
+              "devices are missing; install it (Debian: libhwloc15)\n",
+              stderr);
+        read_machine(root, m.document);
+    }
+    const capture_element *last = m.document->child->last_child;
+    if (is_local) nvml_annotate(m.document->child);
+    m.nvml = last ? last->next : NULL;
+    hk_tool_rdma_ports(add_rdma_port, root, error);
+    return m;
+}
+
+static void save_machine(const topo_machine *m, const char *path)
+{
+    FILE *file = fopen(path, "we");
+    if (!file) tool_fail(TOOL_USAGE, "cannot write %s: %s", path, strerror(errno));
+    if (m->xml) {
+        /* NVML's elements go into the first object, where hwloc's own importer accepts them. */
+        const char *inside = m->nvml ? strchr(strstr(m->xml, "<object "), '>') + 1 : m->xml;
+        const size_t head = (size_t)(inside - m->xml);
+        fwrite(m->xml, 1, head, file);
+        capture_write(file, m->nvml);
+        fwrite(inside, 1, m->bytes - head, file);
+    } else {
+        capture_write(file, m->document->child);
+    }
+    if (ferror(file) || fclose(file))
+        tool_fail(TOOL_USAGE, "cannot write %s: %s", path, strerror(errno));
+}
+
 static int run(int argc, char **argv)
 {
     tool_syntax syntax = {
@@ -199,30 +263,15 @@ static int run(int argc, char **argv)
                "rates of the hosts' links."
                "\vExamples:\n  hocket topo --svg > machine.svg\n  hocket run -n 4 -- hocket topo"};
     static topo_node root; /* static, as what it points to is not freed */
-    static char *text, *capture;
-    size_t room = 0;
-    bool is_local = true, has_sites = false;
+    static topo_machine machine;
+    bool has_sites = false;
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (hk_tool_in_job() && add_ranks(&root, &has_sites)) return TOOL_OK; /* rank 0 draws */
     if (!has_sites && !given.from) add_own_site(&root);
     hk_tool_tuned_links(add_link, &root);
-    FILE *f = given.from ? fopen(given.from, "re") : NULL;
-    if (!given.from)
-        text = ask_hwloc(&root, &is_local);
-    else if (!f || getdelim(&text, &room, 0, f) < 0 || fclose(f) || !strstr(text, "<object "))
-        argp_failure(NULL, TOOL_USAGE, errno, "no topology in %s", given.from);
-    else
-        read_machine(&root, text);
-    if (!text) {
-        text = ask_sys();
-        read_machine(&root, text);
-    }
-    capture = !given.from && is_local ? nvml_annotate(text) : text;
-    if (!given.from) hk_tool_rdma_ports(add_rdma_port, &root, (char[HK_TOOL_TEXT]){0});
-    f = given.capture ? fopen(given.capture, "we") : NULL;
-    if (given.capture && (!f || fputs(capture, f) < 0 || fclose(f)))
-        argp_failure(NULL, TOOL_USAGE, errno, "cannot write %s", given.capture);
-    char *matrix = matrix_text(capture);
+    machine = given.from ? load_machine(&root, given.from) : discover_machine(&root);
+    if (given.capture) save_machine(&machine, given.capture);
+    char *matrix = matrix_text(machine.document);
     if (given.svg) {
         print_picture(&root, matrix);
     } else if (!given.capture) {

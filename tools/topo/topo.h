@@ -4,6 +4,7 @@
 #ifndef HOCKET_TOOL_TOPO_H
 #define HOCKET_TOOL_TOPO_H
 
+#include "capture.h"
 #include "common/output.h"
 #include "common/tool.h"
 
@@ -43,12 +44,9 @@ int print_numbers(FILE *out, const char *what, const bool has[MOST]);
 /* Adds this machine to `root` and returns its capture, or NULL without hwloc 2. Clears `is_local`
  * if hwloc's variables, such as HWLOC_XMLFILE, substitute another machine. */
 char *ask_hwloc(topo_node *root, bool *is_local);
-/* Returns a capture of this machine, for read_machine. */
-char *ask_sys(void);
-void read_machine(topo_node *root, const char *text);
-/* Returns where the value of an attribute starts in `tag`, or NULL if it is absent. */
-const char *capture_value(const char *tag, const char *name);
-/* Copies the unescaped value, or "", to `out`, and returns `out`. */
-const char *capture_attribute(const char *tag, const char *name, char out[TEXT]);
+/* Returns a document that describes this machine. */
+capture_element *ask_sys(void);
+/* Adds the descendants of `element`. */
+void read_machine(topo_node *parent, const capture_element *element);
 
 #endif

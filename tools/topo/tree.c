@@ -90,7 +90,33 @@ void add_info(topo_node *o, const char *name, const char *value)
         append(o, " %g Gbit/s", strtod(value, NULL) / 1000);
 }
 
-/* ---- The text of this machine */
+static long number(const capture_element *e, const char *name)
+{
+    return strtol(capture_get(e, name), NULL, 10);
+}
+
+void read_machine(topo_node *parent, const capture_element *element)
+{
+    for (const capture_element *e = element->child; e; e = e->next) {
+        if (e->is_info) {
+            add_info(parent, capture_get(e, "name"), capture_get(e, "value"));
+            continue;
+        }
+        const topo_object object = {
+            .type = capture_get(e, "type"),
+            .name = capture_get(e, "name"),
+            .index = (int)number(e, "os_index"),
+            .id = (int)number(e, "gp_index"),
+            .bytes = number(e, "local_memory") | number(e, "cache_size"), /* one of them */
+            .os_device = (int)number(e, "osdev_type"),
+            .pci_class = (int)strtol(capture_get(e, "pci_type"), NULL, 16),
+            .pci_gb_per_s = strtod(capture_get(e, "pci_link_speed"), NULL),
+        };
+        read_machine(add_object(parent, &object), e);
+    }
+}
+
+/* ---- This machine */
 
 /* Reads the first two numbers of a file, whose name may be a pattern. */
 static bool read_numbers(long value[2], const char *folder, const char *name, const char *file)
@@ -109,38 +135,28 @@ static bool read_numbers(long value[2], const char *folder, const char *name, co
 }
 
 /* In the form of hwloc, but the way to each CPU is written in full: `add` joins them. */
-char *ask_sys(void)
+capture_element *ask_sys(void)
 {
     static const char cpus[] = "devices/system/cpu";
-    char name[TEXT] = "", *text = NULL;
-    size_t len;
+    char name[TEXT] = "";
     long shared_by[2], about[2];
-    FILE *out = open_memstream(&text, &len);
-    if (!out) exit(TOOL_COMMUNICATOR);
-    fputs("hocket topo: no hwloc 2 here (libhwloc.so.15), so the models and speeds of PCI "
-          "devices are missing; install it (Debian: libhwloc15)\n",
-          stderr);
+    capture_element *document = capture_add(NULL);
+    capture_element *machine = capture_add_object(document, "Machine");
     gethostname(name, sizeof name - 1);
-    fputs("<object type=\"Machine\">\n<info name=\"HostName\" value=\"", out);
-    output_text(out, name, HK_TOOL_XML);
-    fputs("\"/>\n", out);
+    capture_add_info(machine, "HostName", name);
     for (long cpu = 0; cpu < sysconf(_SC_NPROCESSORS_CONF); cpu++) {
-        int depth = 0;
+        capture_element *o = machine;
         snprintf(name, sizeof name, "cpu%ld", cpu);
         for (size_t i = 0; i < GROUPS; i++)
             if (groups[i].about && read_numbers(shared_by, cpus, name, groups[i].shared_by) &&
                 read_numbers(about, cpus, name, groups[i].about)) {
-                fprintf(out, "<object type=\"%s\" gp_index=\"%ld\" os_index=\"%ld\" ",
-                        groups[i].type, shared_by[0], about[0]);
-                fprintf(out, "cache_size=\"%ld\">\n", about[groups[i].size] << 10);
-                depth++;
+                o = capture_add_object(o, groups[i].type);
+                capture_set(o, "gp_index", "%ld", shared_by[0]);
+                capture_set(o, "os_index", "%ld", about[0]);
+                capture_set(o, "cache_size", "%ld", about[groups[i].size] << 10);
             }
-        if (depth) fprintf(out, "<object type=\"PU\" os_index=\"%ld\"/>\n", cpu);
-        while (depth--)
-            fputs("</object>\n", out);
+        if (o != machine) capture_set(capture_add_object(o, "PU"), "os_index", "%ld", cpu);
     }
-    pci_write_devices(out);
-    fputs("</object>\n", out);
-    fclose(out);
-    return text;
+    pci_add_devices(machine);
+    return document;
 }
