@@ -28,7 +28,8 @@
  *   - A child of fork() must not use the communicators of its parent (HK_FORKED).
  *
  * Numbers: f16 and bf16 are added in f32. AVG is the sum times 1/ranks, rounded once; for integers
- * it truncates toward zero. SUM and PROD of integers wrap around. MIN and MAX return NaN if any
+ * it truncates toward zero. Its sum is widened for integers and f16; for bf16, f32 and f64 it can
+ * overflow to infinity. SUM and PROD of integers wrap around. MIN and MAX return NaN if any
  * operand is NaN. All ranks get the same bits. */
 #ifndef HOCKET_HOCKET_H
 #define HOCKET_HOCKET_H
