@@ -13,6 +13,7 @@ hki_disk hki_disk_of(const char *path)
 
 uint64_t hki_disk_reserve(hki_disk disk)
 {
+    if (disk.bytes == UINT64_MAX) return 0;
     /* Without a floor, a series of jobs would fill the disk a quarter at a time. */
     const uint64_t floor = hki_min(disk.bytes / 10, 1 << 30);
     return hki_max(disk.free_bytes / 4 * 3, floor);

@@ -69,6 +69,7 @@ static const fallible_call fallible[] = {
     CALL(fcntl, ENOLCK, EPERM),
     CALL(flock, ENOLCK, EINTR),
     CALL(fstat, ENOMEM),
+    CALL(statfs, EIO, ENOSYS),
     CALL(ftruncate, ENOSPC, EINTR),
     CALL(getdents64, EIO),
     CALL(getpeername, ENOTCONN),
