@@ -6,6 +6,8 @@
 #include "plan/check.h"
 #include "target.h"
 
+#include <hocket/unstable/plan.h>
+
 enum { RANKS = 5 };
 
 static void round_trip(const hki_plan *p)
@@ -26,6 +28,8 @@ static void round_trip(const hki_plan *p)
 /* Plans of ranks 0, 1, .. of as many as the first one says are checked together. */
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
+    char cause[HK_TOOL_TEXT] = "";
+    MUST(hk_tool_plans_may_start(size ? (const char *)data : "", size, cause) || *cause);
     hki_plan plans[RANKS], *at[RANKS];
     char error[HKI_TEXT_ERROR];
     hki_check_report report;
