@@ -2,6 +2,8 @@
  * What happens between fork and exec to make a process rank i of the job. */
 #include "launch.h"
 
+#include "common/output.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -119,8 +121,8 @@ static void execute(char *const *argv)
     words[1] = (char[]){"-u"};
     memcpy(words + 2, argv, n * sizeof *words);
     execvp(python, words);
-    dprintf(STDERR_FILENO, "hocket run: cannot start Python (%s): %s; set HOCKET_PYTHON\n", python,
-            strerror(errno));
+    dprintf(STDERR_FILENO, "hocket run: cannot start Python (%s): %s; set HOCKET_PYTHON\n",
+            output_escaped(python), strerror(errno));
     _exit(TOOL_NOT_FOUND);
 }
 

@@ -25,7 +25,7 @@ void capture_add_info(capture_element *parent, const char *name, const char *val
 const char *capture_get(const capture_element *, const char *name);
 /* Writes an element, its later siblings and their descendants as XML. */
 void capture_write(FILE *, const capture_element *);
-void capture_free(capture_element *document); /* accepts NULL */
+void capture_free(capture_element *); /* accepts NULL */
 
 /* ---- xml.c */
 
