@@ -16,8 +16,7 @@
  *   - Counts are numbers of elements (size_t), never bytes. A buffer must be aligned for its
  *     element type.
  *   - Buffers are in host memory or, experimentally, in that of a CUDA GPU: see hk_options.stream
- *     and docs/guides/gpu.md. Pinned memory is host memory, and so is managed memory in a call
- *     without a stream: wait for the GPU before the call.
+ *     and docs/guides/gpu.md. Calls on managed and pinned memory follow that stream too.
  *   - If `request` is NULL, the call blocks until the operation has finished. Otherwise it returns
  *     at once, and the operation owns its buffers and count arrays until the request has finished.
  *   - If an operation uses the buffers of an earlier unfinished one on the same communicator, it
@@ -352,8 +351,8 @@ typedef struct hk_options {
     float *residual; /* all_reduce with a wire format: count elements, zeroed before the first call.
                         What a call loses is kept there, and added to what the next one sends. For
                         one operation at a time. Zero it again if you discard a result */
-    void *stream; /* GPU buffers: the operation starts after the work that this CUDA stream was
-                     given before the call. NULL = the legacy default stream */
+    void *stream; /* device, managed or pinned buffers: the operation starts after the work that
+                     this CUDA stream was given before the call. NULL = the legacy default stream */
 } hk_options;
 #define HK_OPTIONS_INIT                                                                            \
     {                                                                                              \

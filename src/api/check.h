@@ -17,7 +17,7 @@ hk_status hki_host_only(hk_comm *, const char *call, const char *argument, const
 /* hki_locate_buffers for addresses that are not remembered as the host's. */
 hk_status hki_query_buffers(hk_comm *, hki_op, const void *send, const void *recv,
                             const hk_options *, hki_location *);
-/* Finds the GPU through which an operation is staged, or sets HKI_HOST. An empty buffer is NULL. */
+/* Finds the GPU whose stream an operation follows, or sets HKI_HOST. An empty buffer is NULL. */
 static inline hk_status hki_locate_buffers(hk_comm *comm, hki_op op, const void *send,
                                            const void *recv, const hk_options *o,
                                            hki_location *where)
@@ -25,7 +25,7 @@ static inline hk_status hki_locate_buffers(hk_comm *comm, hki_op op, const void 
     hki_device *d = &comm->engine->device;
     where->gpu = HKI_HOST;
     const bool known = (!send || *hki_device_slot(d, send) == send) &&
-                       (!recv || *hki_device_slot(d, recv) == recv);
+                       (!recv || *hki_device_slot(d, recv) == recv) && !(o && o->stream);
     return HKI_LIKELY(known) ? HK_OK : hki_query_buffers(comm, op, send, recv, o, where);
 }
 

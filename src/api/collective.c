@@ -249,8 +249,8 @@ static HKI_INLINED hki_entry *repeated(hk_comm *comm, const call_args *g, hki_me
     if (m->in_place ? (m->in_bytes < m->out_bytes ? s != r + m->own : r != s + m->own) : !apart)
         return NULL;
     hki_device *d = &comm->engine->device;
-    if (m->in_bytes && hki_device_of(d, g->send) != HKI_HOST) return NULL;
-    if (m->out_bytes && hki_device_of(d, g->recv) != HKI_HOST) return NULL;
+    if (m->in_bytes && !hki_device_is_pageable(d, g->send)) return NULL;
+    if (m->out_bytes && !hki_device_is_pageable(d, g->recv)) return NULL;
     e->used = ++comm->tasks.cache.clock;
     return e;
 }

@@ -27,15 +27,20 @@ hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument, c
 {
     hki_location where;
     const hk_status status = locate(comm, call, argument, at, &where);
-    if (status || where.gpu == HKI_HOST || where.managed) return status;
+    if (status || !hki_is_device_memory(&where)) return status;
     return hki_error(comm, HK_UNSUPPORTED,
                      "%s: %s is in the memory of GPU %d, but it must be in host memory", call,
                      argument, where.gpu);
 }
 
+static bool is_host_memory(const hki_location *where)
+{
+    return where->gpu == HKI_HOST || where->pinned;
+}
+
 static void place_text(const hki_location *where, char out[24])
 {
-    if (where->gpu == HKI_HOST)
+    if (is_host_memory(where))
         snprintf(out, 24, "in host memory");
     else
         snprintf(out, 24, "on GPU %d", where->gpu);
@@ -53,9 +58,10 @@ static hk_status different_places(hk_comm *comm, const char *call, const hki_loc
                      call, send, recv);
 }
 
-static bool is_device_memory(const hki_location *where)
+/* The program may have pinned a remembered address since. */
+static void forget(hk_comm *comm, const void *at)
 {
-    return where->gpu != HKI_HOST && !where->managed;
+    *hki_device_slot(&comm->engine->device, at) = NULL;
 }
 
 hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const void *recv,
@@ -65,22 +71,27 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     const bool p2p = !hki_op_is_collective(op);
     hki_location in;
     hki_location out;
+    void *stream = o ? o->stream : NULL;
+    if (stream) {
+        forget(comm, send);
+        forget(comm, recv);
+    }
     hk_status status = locate(comm, call, p2p ? "buf" : "send", send, &in);
     out = in;
     if (!status && recv != send) status = locate(comm, call, p2p ? "buf" : "recv", recv, &out);
     if (status) return status;
-    /* Managed memory suits both the CPU and any GPU. It is staged if the call names a stream. */
-    const bool has_stream = o && o->stream;
-    *where = is_device_memory(&in) || (in.managed && !is_device_memory(&out)) ? in : out;
-    const bool some_host = (send && in.gpu == HKI_HOST) || (recv && out.gpu == HKI_HOST);
-    if (!is_device_memory(where) && !has_stream) where->gpu = HKI_HOST;
+    const bool in_device = hki_is_device_memory(&in);
+    const bool out_device = hki_is_device_memory(&out);
+    *where = in_device || (in.gpu != HKI_HOST && !out_device) ? in : out;
     if (where->gpu == HKI_HOST) return HK_OK;
-    where->host_access = has_stream && some_host && where->managed;
+    /* Managed memory suits both the CPU and any GPU. It is staged if the call names a stream. */
+    const bool some_host = (send && is_host_memory(&in)) || (recv && is_host_memory(&out));
+    where->host_access = !in_device && !out_device && (some_host || !stream);
     if (where->host_access) {
-        hki_gpu_locate_stream(o->stream, where);
+        hki_gpu_locate_stream(stream, where);
         return HK_OK;
     }
-    if (some_host || (is_device_memory(&in) && is_device_memory(&out) && in.gpu != out.gpu))
+    if (some_host || (in_device && out_device && in.gpu != out.gpu))
         return different_places(comm, call, &in, &out);
     if (o && o->after_count)
         return hki_error(comm, HK_UNSUPPORTED,

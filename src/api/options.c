@@ -39,7 +39,7 @@ static void read_without_size(hk_comm *comm, const void *buf, const hk_options *
 {
     memcpy(o, given, FIRST_RELEASE_BYTES);
     o->priority = 0;
-    if (buf && hki_device_of(&comm->engine->device, buf) != HKI_HOST) o->stream = given->stream;
+    if (buf && !hki_device_is_pageable(&comm->engine->device, buf)) o->stream = given->stream;
 }
 
 static bool is_default(const hk_options *o)

@@ -70,25 +70,37 @@ static bool is_unreadable(const void *at)
     return hki_mapping_at(-1, at, &mapping) && !mapping.readable;
 }
 
+static bool is_in_heap(const hki_device *d, const void *at)
+{
+    return (uintptr_t)at >= d->heap && at < sbrk(0);
+}
+
 hki_location hki_device_locate(hki_device *d, const void *at)
 {
     const hki_location host = {.gpu = HKI_HOST};
     if (*hki_device_slot(d, at) == at) return host;
     if (!d->get_attributes) find_driver(d);
-    if (!d->get_attributes || ((uintptr_t)at >= d->heap && at < sbrk(0))) {
-        *hki_device_slot(d, at) = at;
+    const bool lasts = !d->get_attributes || is_in_heap(d, at);
+    const answer a = ask_driver(d, at);
+    if (a.error) return !lasts && is_unreadable(at) ? (hki_location){.error = a.error} : host;
+    const bool pinned = a.type == TYPE_HOST && !a.managed;
+    if (a.type != TYPE_DEVICE && !a.managed && !pinned) {
+        if (lasts) *hki_device_slot(d, at) = at;
         return host;
     }
-    const answer a = ask_driver(d, at);
-    if (a.error) return is_unreadable(at) ? (hki_location){.error = a.error} : host;
-    if (a.type != TYPE_DEVICE && !a.managed) return host;
-    return (hki_location){.gpu = a.device, .managed = a.managed, .context = a.context};
+    if (lasts) { /* this program may pin any other part of its heap too */
+        d->heap = UINTPTR_MAX;
+        memset(d->host, 0, sizeof d->host);
+    }
+    return (hki_location){
+        .gpu = a.device, .managed = a.managed, .pinned = pinned, .context = a.context};
 }
 
-int hki_device_ask(hki_device *d, const void *at)
+int hki_device_of(hki_device *d, const void *at)
 {
+    if (d->get_attributes && is_in_heap(d, at)) return HKI_HOST;
     const hki_location where = hki_device_locate(d, at);
-    return where.managed ? HKI_HOST : where.gpu;
+    return hki_is_device_memory(&where) ? where.gpu : HKI_HOST;
 }
 
 bool hki_device_pinned(hki_device *d, const void *at)

@@ -7,9 +7,10 @@
  * brings an address that is not remembered; calls that repeat their addresses do not pay for that.
  * Callers hold the lock that guards their hki_device.
  *
- * Only addresses in the heap are cached. Pinned memory cannot be registered: the GPU would keep
- * the old pages. Limits: other addresses cost a query per call, and one cached before the driver
- * loaded crashes if a GPU reuses it. */
+ * Only addresses in the heap are cached, and none once the program is seen to pin heap memory.
+ * Pinned memory cannot be registered: the GPU would keep the old pages. Limits: other addresses
+ * cost a query per call, and one cached before the driver loaded crashes if a GPU reuses it. If a
+ * cached address is pinned later, only a call that names a stream finds out. */
 #ifndef HKI_DEVICE_H
 #define HKI_DEVICE_H
 
@@ -36,23 +37,34 @@ static inline const void **hki_device_slot(hki_device *d, const void *at)
 }
 
 typedef struct hki_location {
-    int gpu; /* its ordinal, or HKI_HOST */
-    bool managed;
+    int gpu; /* its ordinal, or HKI_HOST for memory that the driver does not know */
+    bool managed, pinned;
     bool host_access; /* the call waits for its stream, and then uses it as host memory */
     void *context; /* NULL: it belongs to none */
     int error;     /* of the driver, about memory that the CPU cannot read; `gpu` is 0 then */
 } hki_location;
 
 hki_location hki_device_locate(hki_device *, const void *at);
-/* hki_device_of for an address that is not remembered. */
-int hki_device_ask(hki_device *, const void *at);
+
+/* Returns whether only a GPU can access that memory. */
+static inline bool hki_is_device_memory(const hki_location *where)
+{
+    return where->gpu != HKI_HOST && !where->managed && !where->pinned;
+}
+
+/* Returns whether no stream can be using the memory at that address. */
+static inline bool hki_device_is_pageable(hki_device *d, const void *at)
+{
+    return HKI_LIKELY(*hki_device_slot(d, at) == at) || hki_device_locate(d, at).gpu == HKI_HOST;
+}
 
 /* Returns HKI_HOST if the CPU may use the memory at that address, as it may managed memory.
  * Otherwise returns `gpu` of its location. */
-static inline int hki_device_of(hki_device *d, const void *at)
-{
-    return HKI_LIKELY(*hki_device_slot(d, at) == at) ? HKI_HOST : hki_device_ask(d, at);
-}
+int hki_device_of(hki_device *, const void *at);
+
+/* Blocks until the legacy default stream is idle: that of the thread's context, or else of this
+ * memory's. Returns false after an error, which `error` describes. It is in gpu.c. */
+bool hki_device_synchronize(hki_location, char error[160]);
 
 /* Is that host memory pinned, so that GPUs copy from and to its present pages? */
 bool hki_device_pinned(hki_device *, const void *at);

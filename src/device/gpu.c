@@ -28,6 +28,7 @@ enum { CAPTURE_MODE_RELAXED = 2 };
     F(cuStreamCreate, void **, unsigned)                                                           \
     F(cuStreamDestroy_v2, void *)                                                                  \
     F(cuStreamIsCapturing, void *, int *)                                                          \
+    F(cuStreamSynchronize, void *)                                                                 \
     F(cuEventCreate, void **, unsigned)                                                            \
     F(cuEventDestroy_v2, void *)                                                                   \
     F(cuEventRecord, void *, void *)                                                               \
@@ -116,6 +117,21 @@ void hki_gpu_locate_stream(void *stream, hki_location *where)
         where->context = context;
     }
     cuda.cuCtxPopCurrent_v2(&(void *){NULL});
+}
+
+bool hki_device_synchronize(hki_location where, char error[160])
+{
+    int mode;
+    hki_gpu_locate_stream(NULL, &where);
+    hki_gpu gpu = {.ordinal = where.gpu, .context = where.context};
+    const char *lacking = hki_gpu_load_driver();
+    const bool ok = !lacking && (gpu.context || retain_primary_context(&gpu)) &&
+                    enter(&gpu, &mode) && leave(&gpu, mode, CALL(&gpu, cuStreamSynchronize, NULL));
+    hki_gpu_close(&gpu);
+    if (!ok)
+        snprintf(error, 160, "the CUDA driver %s on GPU %d: %s",
+                 lacking ? "lacks a function" : "failed", where.gpu, lacking ? lacking : gpu.error);
+    return ok;
 }
 
 bool hki_gpu_open(hki_gpu *gpu, const hki_location *where)

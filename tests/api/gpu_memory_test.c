@@ -180,7 +180,7 @@ static void address_used_again(void)
     MUST(hk_comm_destroy(comm) == HK_OK);
 }
 
-/* The heap can never become a GPU's: the driver is not asked about it. */
+/* The heap can never become a GPU's: the driver is asked only once whether it is pinned. */
 static void heap_is_known(void)
 {
     start_gpu();
@@ -189,7 +189,7 @@ static void heap_is_known(void)
     const uint64_t before = cuda.mock_cuda_read_counters().pointer_queries;
     for (int i = 0; i < 3; i++)
         reduces(comm, x);
-    MUST(cuda.mock_cuda_read_counters().pointer_queries == before);
+    MUST(cuda.mock_cuda_read_counters().pointer_queries == before + 1);
     MUST(hk_comm_destroy(comm) == HK_OK);
 }
 

@@ -143,7 +143,8 @@ hk_status hki_staging_plan(hk_request *, const hki_call *, hki_wish, int tag, ch
 hki_run_state hki_staging_run(hk_request *);
 
 /* ---- staging_p2p.c */
-/* Returns whether a send or receive may use its buffer. If not, it is polled until it may. */
+/* Returns whether a send or receive may use its buffer. If not, it is polled until it may.
+ * One with `host_access` is then detached. */
 bool hki_staging_may_start(hk_request *);
 /* Returns a send's payload from `transfer.moved` on, and limits *bytes to what is there. Returns
  * NULL while it is being copied. */

@@ -29,16 +29,19 @@ static bool is_ready(hki_staged *op)
 {
     op->queried = true;
     if (!op->ready)
-        op->ready = hki_staging_pool_ready(op->task->tasks) &&
+        op->ready = (op->host_access || hki_staging_pool_ready(op->task->tasks)) &&
                     hki_staging_reached(op->task, op->event);
     return op->ready;
 }
 
 bool hki_staging_may_start(hk_request *t)
 {
-    if (is_ready(t->staged)) return true;
-    poll_later(t);
-    return false;
+    if (!is_ready(t->staged)) {
+        poll_later(t);
+        return false;
+    }
+    if (t->staged->host_access) hki_staging_detach(t);
+    return true;
 }
 
 static hki_pinned_buffer *take_buffer(hk_request *t, hki_direction d)
