@@ -152,16 +152,16 @@ HK_API hk_status hk_buckets_set_bytes(hk_buckets *b, size_t bucket_bytes, size_t
         status = hki_train_error(
             b, HK_NO_MEMORY,
             "hk_buckets_set_bytes: no memory for the gradients beside the old ones");
+    else if (b->loaded)
+        status = hki_train_error(b, HK_INVALID,
+                                 "hk_buckets_set_bytes: it would drop the state that was loaded: "
+                                 "set the sizes first, or call hk_buckets_reset_feedback");
     status = hki_agree_same(b->comm, b, &fresh, status);
     if (status) {
         hki_bucket_layout_free(&fresh, b->comm);
         return status;
     }
-    if (b->loaded)
-        HKI_LOG(WARN, COLL, b->rank,
-                "hk_buckets_set_bytes: the state that was loaded is dropped: set the sizes first");
     pthread_mutex_lock(&b->lock);
-    b->loaded = false;
     const hki_bucket_layout old = b->layout;
     b->layout = fresh;
     fresh = old;

@@ -101,6 +101,7 @@ HK_API hk_status hk_buckets_reset_feedback(hk_buckets *b)
     const hk_status status = hki_buckets_lock_idle(b, "hk_buckets_reset_feedback");
     if (status) return status;
     clear_residuals(b);
+    b->loaded = false;
     pthread_mutex_unlock(&b->lock);
     return HK_OK;
 }

@@ -123,10 +123,13 @@ static void resume(member *s)
                              params[i].count * sizeof(float)));
         OK(s, hk_buckets_free(b));
 
-        /* Other sizes drop it. */
+        /* Other sizes would drop it. */
         b = buckets_of(s, formats[f].name);
         if (!b) return;
         OK(s, hk_buckets_load(b, saved, bytes));
+        if (memcmp(saved, fresh, bytes) != 0)
+            REFUSED(s, hk_buckets_set_bytes(b, 24000, 0), "would drop the state that was loaded");
+        OK(s, hk_buckets_reset_feedback(b));
         OK(s, hk_buckets_set_bytes(b, 24000, 0));
         OK(s, hk_buckets_save(b, saved, bytes));
         CHECK(s, !memcmp(saved, fresh, bytes));
