@@ -80,7 +80,7 @@ typedef struct hk_buckets_config {
 HK_API hk_status hk_buckets_create(hk_comm *comm, const hk_param *params, size_t n,
                                    const hk_buckets_config *config, hk_buckets **buckets);
 /* Changes the sizes (0: the default), before the first parameter is marked ready. The gradients
- * move and are zero: call hk_buckets_gradient again. A state that was loaded is dropped. */
+ * move and are zero: call hk_buckets_gradient again. HK_INVALID: a state was loaded. */
 HK_API hk_status hk_buckets_set_bytes(hk_buckets *b, size_t bucket_bytes, size_t first_bytes);
 /* Waits for the buckets that have started, and frees all. Call it before hk_comm_destroy. NULL is
  * allowed. */
@@ -197,7 +197,8 @@ HK_API hk_status hk_local_sgd_create(hk_comm *comm, const hk_param *params, void
                                      size_t n, const hk_local_sgd_config *config, hk_local_sgd **l);
 /* Call it after each step of the inner optimizer. It communicates only when a meeting is due. *met
  * (NULL is allowed) is then 1, and all ranks have the same parameters. On failure the parameters
- * are as before; HK_NO_MEMORY: call it again. */
+ * are as before. HK_NO_MEMORY: call it again. HK_INVALID: only some ranks have loaded weights, or
+ * their states are not those of one checkpoint. */
 HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met);
 /* Ends an epoch, or the training: meets until all ranks have called it. So ranks may make different
  * numbers of steps. In the average of a meeting, only ranks count that have made a step since the

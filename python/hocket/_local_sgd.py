@@ -11,6 +11,7 @@ from __future__ import annotations
 import array
 import copy
 import math
+import sys
 import warnings
 import zlib
 from abc import ABC, abstractmethod
@@ -19,11 +20,20 @@ from typing import Any, NamedTuple
 
 from . import _arrays, _errors
 from ._comm import Comm
-from ._replacement import ReplacementDetector, sampled_elements, sampled_parameters
+from ._replacement import (
+    LOAD,
+    SHRINKAGE,
+    UNSEEN,
+    Evidence,
+    ReplacementDetector,
+    find_partial_load,
+    sampled_elements,
+)
 from ._state_version import check_version
 
 VERSION = 1  # of state_dict() and of pickles
 IDLE_STEPS = 8  # steps without any change of the parameters before a warning
+MARKS = 16  # a saved "since" has the detector's marks as its fraction, since keys cannot be added
 
 #: The outer optimizer of DiLoCo: ``LocalSGD(..., every=500, **DILOCO)``.
 DILOCO: dict[str, Any] = {"lr": 0.7, "momentum": 0.9, "nesterov": True}
@@ -35,13 +45,16 @@ class _Report(NamedTuple):
     steps: float
     since: float
     ended: float
-    replaced: float
-    certainly_replaced: float
-    certainly_kept: float
     reassigned: float
     idle_steps: float
     untrained_copy: float
     loaded_hash: float
+    start_hash: float
+    values_hash: float
+
+
+def _hash(sample: list[float]) -> int:
+    return 1 + zlib.crc32(array.array("d", sample))
 
 
 class Meetings(ABC):
@@ -97,20 +110,39 @@ class Meetings(ABC):
         for x in self._velocity:
             x[...] = 0
 
-    def _start_detection(self, copied: bool = False) -> None:
+    def _start_detection(self, copied: bool = False, marks: int = 0) -> None:
         """Takes the present state as the reference for detecting replaced weights."""
-        parameters = self._parameters()
-        chosen = sampled_parameters(len(parameters))
-        start = self._take([self._like(self._start[i], parameters[i]) for i in chosen])
+        start = self._take([self._like(x, p) for x, p in zip(self._start, self._parameters())])
         sample = self._sample() if self._since else start
         self._detector = ReplacementDetector(sample, resumed=self._steps + self._since > 0)
+        self._detector.restore(marks, start, (self._steps, self._since) == (0, 1))
         self._copied = copied
         # Identifies weights that were saved between two synchronizations, where ranks differ.
-        self._loaded_hash = 0 if sample == start else 1 + zlib.crc32(array.array("d", sample))
+        self._loaded_hash = _hash(sample) if _hash(sample) != _hash(start) and not marks & 1 else 0
 
     def _sample(self) -> list[float]:
-        parameters = self._parameters()
-        return self._take([parameters[i] for i in sampled_parameters(len(parameters))])
+        return self._take(self._parameters())
+
+    def _unsampled_change(self) -> int:
+        """Compares all elements, which is possible before the first step of an interval."""
+        change = UNSEEN
+        for start, new in zip(self._start, self._parameters() if not self._since else ()):
+            if start.shape == new.shape and ((old := self._like(start, new)) != new).any():
+                if ((abs(new) > abs(old)) | (new * old < 0)).any():
+                    return LOAD
+                if new.ndim != 2:  # an embedding shrinks the rows that a rank looks up
+                    change = SHRINKAGE
+        return change
+
+    def _outside_change(self, sample: list[float]) -> int:
+        return max(self._detector.classify(sample), self._unsampled_change())
+
+    def _marks(self) -> int:
+        """Returns what a saved state must record of weights that were replaced."""
+        detector, sample = copy.deepcopy(self._detector), self._sample()
+        if self._since:
+            detector.end_outside_of_step(sample, detector.classify(sample))
+        return detector.marks() if self._since and self._detect_replacement else 0
 
     def reset(self) -> None:
         """Restarts from rank 0's present parameters, without outer momentum.
@@ -139,6 +171,8 @@ class Meetings(ABC):
         So ranks may make different numbers of steps. In the average of a meeting, only ranks count
         that have made a step since the last one.
         """
+        sample = self._sample()
+        self._detector.end_outside_of_step(sample, self._outside_change(sample))
         while not self._meet(True):
             pass
 
@@ -147,7 +181,7 @@ class Meetings(ABC):
         values = self._values()
         mine = self._report(values, ended)
         try:
-            told = [_Report(*row) for row in self._tell([float(x) for x in mine])]
+            rows = self._tell([float(x) for x in (*mine, *self._detector.evidence())])
         except _errors.Invalid:
             raise
         except RuntimeError as e:
@@ -156,17 +190,16 @@ class Meetings(ABC):
                 "rank after its last one",
             )
             raise
-        for rank, (steps, *_) in enumerate(told):
-            if steps != told[0][0]:
-                raise _errors.Invalid(
-                    f"LocalSGD: rank {rank} goes on from step {steps:.0f}, rank 0 from step "
-                    f"{told[0][0]:.0f}: load the states of one checkpoint on all ranks, or none"
-                )
+        told = [_Report(*row[: len(mine)]) for row in rows]
+        evidence = [Evidence(*row[len(mine) :]) for row in rows]
+        self._check_states(told)
         active = sum(report.since > 0 for report in told)
+        if self._detect_replacement:
+            self._check_loads(told, evidence, active)
         if active:
             if self._detect_replacement:
-                self._check(told)
-            if self._detect_replacement and any(report.replaced for report in told):
+                self._check(told, evidence)
+            if self._detect_replacement and any(own.replaced for own in evidence):
                 self._average(values, active)
             else:
                 for i, moved in self._moves(values):
@@ -180,8 +213,9 @@ class Meetings(ABC):
         detector = self._detector
         if (sample := self._sample()) != detector.sample:
             detector.end_step(sample)
+        reassigned = self._reassigned()  # counts references, so it precedes `pairs`
         pairs = list(zip(self._start, values))
-        reassigned = self._reassigned() or any(x.shape != value.shape for x, value in pairs)
+        reassigned = reassigned or any(x.shape != value.shape for x, value in pairs)
         # Sparse updates can miss the sample, so all elements are compared.
         idle = (
             detector.idle_steps >= self.every
@@ -194,29 +228,61 @@ class Meetings(ABC):
             steps=self._steps,
             since=self._since,
             ended=ended,
-            replaced=detector.replaced(),
-            certainly_replaced=detector.certainly_replaced(),
-            certainly_kept=detector.certainly_kept(),
             reassigned=reassigned,
             idle_steps=detector.idle_steps if idle else 0,
             untrained_copy=idle and self._copied and not detector.saw_training,
             loaded_hash=self._loaded_hash,
+            start_hash=_hash(self._take(self._start)),
+            values_hash=_hash(sample),
         )
 
-    def _check(self, told: list[_Report]) -> None:
+    def _check_states(self, told: list[_Report]) -> None:
+        """Raises, on all ranks alike, if their states are not those of one checkpoint."""
+        first, remedy = told[0], "load the states of one checkpoint on all ranks, or none"
+        for rank, report in enumerate(told):
+            if report.steps != first.steps:
+                raise _errors.Invalid(
+                    f"LocalSGD: rank {rank} goes on from step {report.steps:.0f}, rank 0 from step "
+                    f"{first.steps:.0f}: {remedy}"
+                )
+            if report.start_hash != first.start_hash:
+                raise _errors.Invalid(
+                    f"LocalSGD: rank {rank} goes on from other weights than rank 0: {remedy}"
+                )
+
+    def _check_loads(self, told: list[_Report], evidence: list[Evidence], active: int) -> None:
+        """Raises, on all ranks alike, if the average would mix or lose weights that were loaded."""
+        are_equal = all(report.values_hash == told[0].values_hash for report in told)
+        if len(told) > 1 and all(0 < r.loaded_hash == told[0].loaded_hash for r in told):
+            # Ranks that train on the same data do save the same state.
+            if not are_equal or told[0].values_hash == told[0].loaded_hash:
+                raise _errors.Invalid(
+                    "LocalSGD: all ranks loaded the same state from between two synchronizations, "
+                    "so the local steps of other ranks are lost: save under one key or file for "
+                    "each rank, or when step() returns True. To continue from this state, call "
+                    "LocalSGD.reset() on all ranks"
+                )
+        for rank, report in enumerate(told):
+            if active and not report.since:  # it has missed what the others do in each step
+                outside = evidence[rank].outside if evidence[rank].outside >= SHRINKAGE else UNSEEN
+                evidence[rank] = evidence[rank]._replace(outside=outside, longest=-1)
+        found = find_partial_load(evidence)
+        # Before finish(), all may have loaded the weights of one rank, which sees no change.
+        if found and not (are_equal and active and all(report.ended for report in told)):
+            raise _errors.Invalid(
+                f"LocalSGD: the weights were replaced on rank {found[0]} but not on rank "
+                f"{found[1]}: load them on rank 0, then call LocalSGD.reset() on all ranks. "
+                "If this is part of training, pass detect_replacement=False"
+            )
+
+    def _check(self, told: list[_Report], evidence: list[Evidence]) -> None:
         """Raises or warns, on all ranks alike, if the weights were changed from outside."""
-        kept = [rank for rank, report in enumerate(told) if report.certainly_kept]
         for rank, report in enumerate(told):
             if report.reassigned:
                 raise _errors.Invalid(
                     f"LocalSGD: the model of rank {rank} has new parameter objects or shapes, as "
-                    "after load_state_dict(assign=True): create a new LocalSGD on all ranks"
-                )
-            if report.certainly_replaced and kept:
-                raise _errors.Invalid(
-                    f"LocalSGD: the weights were replaced on rank {rank} but not on rank "
-                    f"{kept[0]}: load them on rank 0, then call LocalSGD.reset() on all ranks. "
-                    "If this is part of training, pass detect_replacement=False"
+                    "after load_state_dict(assign=True) or `w = w - step`: update them in place, "
+                    "or create a new LocalSGD on all ranks"
                 )
         if all(report.untrained_copy for report in told):
             raise _errors.Invalid(
@@ -229,14 +295,7 @@ class Meetings(ABC):
                 "than those you passed, update them in place or create a new LocalSGD",
                 stacklevel=4,
             )
-        if len(told) > 1 and all(0 < r.loaded_hash == told[0].loaded_hash for r in told):
-            warnings.warn(
-                "LocalSGD: all ranks loaded the same state from between two synchronizations, so "
-                "the local steps of other ranks are lost: save under one key or file for each "
-                "rank, or when step() returns True",
-                stacklevel=4,
-            )
-        if replaced := [rank for rank, report in enumerate(told) if report.replaced]:
+        if replaced := [rank for rank, own in enumerate(evidence) if own.replaced]:
             warnings.warn(
                 f"LocalSGD: the weights seem to have been replaced on {len(replaced)} of "
                 f"{len(told)} ranks (first: rank {replaced[0]}). Training restarts from the "
@@ -258,14 +317,6 @@ class Meetings(ABC):
         self._restart(start)
         for value, x in zip(values, start):
             value[...] = self._like(x, value)
-
-    def _warn_if_replaced(self) -> None:
-        if self._detect_replacement and self._detector.replaced():
-            warnings.warn(
-                "LocalSGD: the weights seem to have been replaced since the last synchronization, "
-                "which a saved state does not record: call LocalSGD.reset() before saving",
-                stacklevel=3,
-            )
 
     def _moves(self, values: list[Any]) -> list[tuple[int, Any]]:
         """For each parameter, how far all ranks together have moved: one sum for each type.
@@ -303,11 +354,11 @@ class Meetings(ABC):
         """For a checkpoint of this rank: its parameters, what the outer optimizer knows, and the
         number of steps.
         """
-        self._warn_if_replaced()
+        marks = self._marks()
         return {
             "version": VERSION,
             "steps": self._steps,
-            "since": self._since,
+            "since": self._since + marks / MARKS if marks else self._since,
             "values": [self._copy(x) for x in self._values()],
             "start": [self._copy(x) for x in self._start],
             "velocity": [self._copy(x) for x in self._velocity],
@@ -336,17 +387,17 @@ class Meetings(ABC):
             for x, saved in zip(arrays, state[name]):
                 x[...] = saved
         self._steps, self._since = steps, since
-        self._start_detection(self._copied)
+        self._start_detection(self._copied, int(state["since"] * MARKS) % MARKS)
 
     def __getstate__(self) -> dict[str, Any]:
-        self._warn_if_replaced()
         transient = ("_detector", "_copied", "_loaded_hash")
-        return {"version": VERSION, **{k: v for k, v in vars(self).items() if k not in transient}}
+        lasting = {k: v for k, v in vars(self).items() if k not in transient}
+        return {"version": VERSION, "marks": self._marks(), **lasting}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         check_version("LocalSGD", state, VERSION)
-        vars(self).update({k: v for k, v in state.items() if k != "version"})
-        self._start_detection(copied=True)
+        vars(self).update({k: v for k, v in state.items() if k not in ("version", "marks")})
+        self._start_detection(copied=True, marks=state.get("marks", 0))
 
     # ---- What differs between libraries
 
@@ -467,6 +518,15 @@ class LocalSGD(Meetings):
 
     def _values(self) -> list[Any]:
         return self._arrays
+
+    def _reassigned(self) -> bool:
+        """An array that has not changed, and that nothing else refers to, was left behind."""
+        alone = next(map(sys.getrefcount, [object()]))
+        counts = list(map(sys.getrefcount, self._arrays))
+        return self._since >= self.every and any(
+            count == alone and x.size and x.base is None and (x == self._like(start, x)).all()
+            for count, x, start in zip(counts, self._arrays, self._start)
+        )
 
     def _take(self, arrays: list[Any]) -> list[float]:
         return [v for x in arrays for v in x.flat[sampled_elements(x.size)].ravel().tolist()]

@@ -13,6 +13,7 @@
  * for 16 bits. */
 #include "base/wire.h"
 #include "codec/codec.h"
+#include "device/device.h"
 #include "diag/log.h"
 #include "kern/elem.h"
 #include "train/replacement.h"
@@ -22,6 +23,7 @@
 #include <math.h>
 
 enum { BLOCK = 256, HEAD = 32 };
+enum { MARKS_SHIFT = 56 }; /* a saved `since` has the detector's marks in its top byte */
 #define MAGIC 0x31646773636f6c68u /* "hlocsgd1": the digit is the format version */
 
 typedef struct hki_outer {
@@ -33,7 +35,9 @@ typedef struct hki_outer {
 
 /* What ranks say to each other when they meet. */
 typedef struct hki_told {
-    uint64_t steps, since, ended, replaced;
+    uint64_t steps, since, ended;
+    uint64_t start_hash, values_hash, loaded_hash; /* of samples */
+    hki_evidence evidence;
 } hki_told;
 
 struct hk_local_sgd {
@@ -48,6 +52,12 @@ struct hk_local_sgd {
     hki_told *by_rank;
     uint64_t steps, since; /* until the last meeting, the same on all ranks; after it, here */
     hki_replacement replacement;
+    hki_evidence *evidence; /* by rank */
+    /* Samples, in one piece of memory: before and after the last step, and the one just taken. */
+    double *previous, *last, *now;
+    size_t sampled;       /* elements of each */
+    uint64_t loaded_hash; /* of weights that were saved between two synchronizations, or 0 */
+    hki_location gpu;     /* of a parameter in managed or pinned memory */
     /* a meeting */
     bool detection_off;
     bool restart; /* weights were replaced: the buckets carry values, not differences */
@@ -151,32 +161,81 @@ static void move(hk_local_sgd *l, const hki_outer *p, const void *sum)
 /* ---- Replaced weights */
 
 /* Samples the parameters, or their values at the last synchronization. Returns `s`. */
-static const hki_weight_sample *sample(const hk_local_sgd *l, bool of_start, hki_weight_sample *s)
+static const double *sample(const hk_local_sgd *l, bool of_start, double *s)
 {
-    const size_t n = hki_min(l->n, HKI_SAMPLE_PARAMS);
-    s->n = 0;
-    for (size_t i = 0; i < n; i++) {
-        const hki_outer *p = &l->params[i * (l->n - 1) / hki_max(n - 1, 1)];
+    double *to = s;
+    for (const hki_outer *p = l->params; p < l->params + l->n; p++)
         for (uint64_t k = 0; p->count && k < HKI_SAMPLE_PER_PARAM; k++) {
             const size_t at = k * 2654435761u % p->count; /* spreads over rows and columns */
             if (of_start)
-                get_begin(&s->values[s->n++], l, p, at, 1);
+                get_begin(to++, l, p, at, 1);
             else
-                get(&s->values[s->n++], p->values, p->dtype, at, 1);
+                get(to++, p->values, p->dtype, at, 1);
         }
-    }
     return s;
 }
 
-static void start_detection(hk_local_sgd *l)
+static uint64_t hash_of(const hk_local_sgd *l, const double *s)
 {
-    hki_weight_sample now;
-    hki_replacement_init(&l->replacement, sample(l, !l->since, &now));
+    return hki_hash_bytes(1, s, l->sampled * sizeof *s) | 1;
 }
 
-static bool replaced_here(const hk_local_sgd *l)
+static void start_interval(hk_local_sgd *l)
 {
-    return !l->detection_off && hki_replacement_detected(&l->replacement);
+    sample(l, !l->since, l->last);
+    memcpy(l->previous, l->last, l->sampled * sizeof *l->last);
+    l->loaded_hash = 0;
+}
+
+static void start_detection(hk_local_sgd *l, unsigned marks)
+{
+    start_interval(l);
+    hki_replacement_init(&l->replacement);
+    sample(l, true, l->now);
+    const bool is_first_step = !l->steps && l->since == 1;
+    hki_replacement_restore(&l->replacement, marks, is_first_step, l->now, l->last, l->sampled);
+    if (hash_of(l, l->last) != hash_of(l, l->now) && !l->replacement.was_replaced)
+        l->loaded_hash = hash_of(l, l->last);
+}
+
+/* Makes `now` the sample after the last step. */
+static void advance(hk_local_sgd *l)
+{
+    memcpy(l->previous, l->last, l->sampled * sizeof *l->last);
+    memcpy(l->last, l->now, l->sampled * sizeof *l->last);
+}
+
+/* Compares all elements, which is possible before the first step of an interval. */
+static bool has_unsampled_load(const hk_local_sgd *l)
+{
+    double begin[BLOCK], now[BLOCK];
+    for (const hki_outer *p = l->params; !l->since && p < l->params + l->n; p++)
+        for (size_t at = 0, n; at < p->count; at += n) {
+            n = hki_min(BLOCK, p->count - at);
+            get_begin(begin, l, p, at, n);
+            get(now, p->values, p->dtype, at, n);
+            if (hki_replacement_classify(begin, begin, now, n) == HKI_CHANGE_LOAD) return true;
+        }
+    return false;
+}
+
+/* Records in `r` what has changed since the last step. Returns whether the sample has. */
+static bool observe_outside_of_step(const hk_local_sgd *l, hki_replacement *r)
+{
+    const hki_outside_change change = hki_replacement_classify(
+        l->previous, l->last, sample(l, false, l->now), l->sampled);
+    if (change > r->outside) r->outside = change;
+    if (has_unsampled_load(l)) r->outside = HKI_CHANGE_LOAD;
+    if (change != HKI_CHANGE_NONE) hki_replacement_step(r, l->last, l->now, l->sampled);
+    return change != HKI_CHANGE_NONE;
+}
+
+/* A kernel may still be updating the parameters. */
+static hk_status follow_stream(const hk_local_sgd *l, const char *call)
+{
+    char error[160];
+    if (l->gpu.gpu == HKI_HOST || hki_device_synchronize(l->gpu, error)) return HK_OK;
+    return hki_train_error(l->buckets, HK_SYSTEM, "%s: %s", call, error);
 }
 
 HK_API hk_status hk_local_sgd_detect_replacement(hk_local_sgd *l, int on)
@@ -217,7 +276,7 @@ static bool any_replaced(const hk_local_sgd *l)
 {
     int count = 0, first = 0;
     for (int r = 0; r < hk_comm_ranks(l->comm); r++)
-        if (l->by_rank[r].replaced && !count++) first = r;
+        if (l->evidence[r].replaced && !count++) first = r;
     if (count && !hk_comm_rank(l->comm))
         HKI_LOG(WARN, COLL, 0,
                 "hk_local_sgd: the weights seem to have been replaced on %d of %d ranks (first: "
@@ -242,11 +301,55 @@ static hk_status failed(const hk_local_sgd *l, hk_status status)
                                    : "");
 }
 
+/* Fails, on all ranks alike, if the average would mix or lose weights that were loaded. */
+static hk_status check_loads(hk_local_sgd *l)
+{
+    const hki_told *all = l->by_rank;
+    const int ranks = hk_comm_ranks(l->comm);
+    bool equal = true, same_state = ranks > 1 && all[0].loaded_hash;
+    int loaded, kept;
+    for (int r = 0; r < ranks; r++) {
+        hki_evidence *e = &l->evidence[r];
+        *e = all[r].evidence;
+        equal &= all[r].values_hash == all[0].values_hash;
+        same_state &= all[r].loaded_hash == all[0].loaded_hash;
+        if (!l->active || all[r].since) continue;
+        e->longest = -1; /* it has missed what the others do in each step */
+        if (e->outside < HKI_CHANGE_SHRINKAGE) e->outside = HKI_CHANGE_UNSEEN;
+    }
+    /* Ranks that train on the same data do save the same state. */
+    if (same_state && (!equal || all[0].values_hash == all[0].loaded_hash))
+        return hki_train_error(l->buckets, HK_INVALID,
+                               "hk_local_sgd: all ranks loaded the same state from between two "
+                               "synchronizations, so the local steps of other ranks are lost: save "
+                               "one for each rank. To continue from this state, call "
+                               "hk_local_sgd_reset on all ranks");
+    /* Before the end, all may have loaded the weights of one rank, which sees no change. */
+    if ((equal && l->active && l->all_ended) ||
+        !hki_replacement_find_partial_load(l->evidence, ranks, &loaded, &kept))
+        return HK_OK;
+    return hki_train_error(l->buckets, HK_INVALID,
+                           "hk_local_sgd: the weights were replaced on rank %d but not on rank %d: "
+                           "load them on rank 0, then call hk_local_sgd_reset on all ranks. If "
+                           "this is part of training, call hk_local_sgd_detect_replacement(l, 0) "
+                           "on all ranks",
+                           loaded, kept);
+}
+
 /* All tell how far they are. */
 static hk_status compare(hk_local_sgd *l, bool ended)
 {
     hki_told *all = l->by_rank, *mine = &all[hk_comm_rank(l->comm)];
-    *mine = (hki_told){l->steps, l->since, ended, replaced_here(l)};
+    *mine = (hki_told){.steps = l->steps, .since = l->since, .ended = ended};
+    mine->start_hash = hash_of(l, sample(l, true, l->now));
+    mine->values_hash = hash_of(l, sample(l, false, l->now));
+    mine->loaded_hash = l->detection_off ? 0 : l->loaded_hash;
+    mine->evidence = hki_replacement_evidence(&l->replacement);
+    if (l->detection_off) {
+        mine->evidence.outside = HKI_CHANGE_UNSEEN;
+        mine->evidence.replaced = false;
+        mine->evidence.jump = 0;
+    }
     const hk_status status = hk_all_gather(mine, all, sizeof *all / 8, HK_U64, l->comm, NULL, NULL);
     if (status) return failed(l, status);
     l->active = l->most = 0;
@@ -258,17 +361,21 @@ static hk_status compare(hk_local_sgd *l, bool ended)
                                    ", rank 0 from step %" PRIu64
                                    ": load the states of one checkpoint on all ranks, or none",
                                    r, all[r].steps, all[0].steps);
+        if (all[r].start_hash != all[0].start_hash)
+            return hki_train_error(l->buckets, HK_INVALID,
+                                   "hk_local_sgd: rank %d goes on from other weights than rank 0: "
+                                   "load the states of one checkpoint on all ranks, or none",
+                                   r);
         l->active += all[r].since > 0;
         l->most = all[r].since > l->most ? all[r].since : l->most;
         l->all_ended &= all[r].ended != 0;
     }
-    return HK_OK;
+    return check_loads(l);
 }
 
 /* If the buckets cannot start for want of memory, the next call goes on with them. */
 static hk_status meet(hk_local_sgd *l, bool ended)
 {
-    hki_weight_sample now;
     if (!l->handed) {
         const hk_status status = compare(l, ended);
         if (status || !l->active) return status;
@@ -287,7 +394,8 @@ static hk_status meet(hk_local_sgd *l, bool ended)
         (l->restart ? restart : move)(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
     l->steps += l->most;
     l->since = 0;
-    hki_replacement_next_interval(&l->replacement, sample(l, false, &now));
+    hki_replacement_next_interval(&l->replacement);
+    start_interval(l);
     return HK_OK;
 }
 
@@ -296,13 +404,15 @@ HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met)
     if (met) *met = 0;
     if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_step: l is NULL");
     const uint64_t every = l->steps < l->config.warmup ? 1 : l->config.every;
+    hk_status status = follow_stream(l, "hk_local_sgd_step");
+    if (status) return status;
     if (l->since < every) { /* else a meeting has failed, and is still due */
-        hki_weight_sample now;
-        hki_replacement_step(&l->replacement, sample(l, false, &now));
+        hki_replacement_step(&l->replacement, l->last, sample(l, false, l->now), l->sampled);
+        advance(l);
         l->since++;
     }
     if (l->since < every) return HK_OK;
-    const hk_status status = meet(l, false);
+    status = meet(l, false);
     if (met) *met = !status;
     return status;
 }
@@ -311,11 +421,9 @@ HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met)
 HK_API hk_status hk_local_sgd_finish(hk_local_sgd *l)
 {
     if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_finish: l is NULL");
-    hki_weight_sample now;
-    sample(l, false, &now);
-    if (memcmp(now.values, l->replacement.sample.values, now.n * sizeof *now.values))
-        hki_replacement_step(&l->replacement, &now);
-    hk_status status;
+    hk_status status = follow_stream(l, "hk_local_sgd_finish");
+    if (status) return status;
+    if (observe_outside_of_step(l, &l->replacement)) advance(l);
     do {
         status = meet(l, true);
     } while (!status && !l->all_ended);
@@ -377,12 +485,22 @@ static hk_status fill_in(hk_local_sgd *l, const hk_param *params, void *const *v
     l->params = hki_alloc(n * sizeof *l->params);
     l->differences = hki_alloc(n * sizeof *l->differences);
     l->by_rank = hki_alloc((size_t)hk_comm_ranks(l->comm) * sizeof *l->by_rank);
-    if (!l->params || !l->differences || !l->by_rank) return HK_NO_MEMORY;
+    l->evidence = hki_alloc((size_t)hk_comm_ranks(l->comm) * sizeof *l->evidence);
+    l->previous = hki_alloc(3 * n * HKI_SAMPLE_PER_PARAM * sizeof *l->previous);
+    if (!l->params || !l->differences || !l->by_rank || !l->evidence || !l->previous)
+        return HK_NO_MEMORY;
+    l->last = l->previous + n * HKI_SAMPLE_PER_PARAM;
+    l->now = l->last + n * HKI_SAMPLE_PER_PARAM;
+    l->gpu.gpu = HKI_HOST;
+    hki_device device = {0};
     for (size_t i = 0; i < n; i++) {
         const hk_dtype kept = params[i].dtype == HK_F64 ? HK_F64 : HK_F32;
         l->params[i] = (hki_outer){values[i], params[i].count, params[i].dtype, kept,
                                    l->kept_bytes};
         l->differences[i] = (hk_param){params[i].count, kept, params[i].name};
+        l->sampled += params[i].count ? HKI_SAMPLE_PER_PARAM : 0;
+        if (params[i].count && l->gpu.gpu == HKI_HOST)
+            l->gpu = hki_device_locate(&device, values[i]);
         l->kept_bytes += hki_round_up(params[i].count * hk_dtype_size(kept), HKI_LINE);
     }
     const bool momentum = l->config.momentum > 0;
@@ -458,7 +576,7 @@ static hk_status begin_alike(hk_local_sgd *l, const char *call)
     }
     if (l->velocity) memset(l->velocity, 0, l->kept_bytes);
     l->since = 0;
-    start_detection(l);
+    start_detection(l, 0);
     return HK_OK;
 }
 
@@ -515,6 +633,8 @@ HK_API hk_status hk_local_sgd_free(hk_local_sgd *l)
     hki_free(l->params);
     hki_free(l->differences);
     hki_free(l->by_rank);
+    hki_free(l->evidence);
+    hki_free(l->previous);
     hki_free(l->start);
     hki_free(l);
     return status;
@@ -554,7 +674,7 @@ static hk_status check_state(const hk_local_sgd *l, const void *state, size_t by
                                "%s: bytes is %zu, but the state of these parameters has %zu: see "
                                "hk_local_sgd_state_bytes",
                                call, bytes, hk_local_sgd_state_bytes(l));
-    return HK_OK;
+    return follow_stream(l, call);
 }
 
 HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t bytes)
@@ -562,16 +682,14 @@ HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t by
     hk_status status = check_state(l, state, bytes, "hk_local_sgd_save");
     if (!status) status = hki_train_host_only(l->buckets, "hk_local_sgd_save", "state", state);
     if (status) return status;
-    if (replaced_here(l))
-        HKI_LOG(WARN, COLL, l->buckets->rank,
-                "hk_local_sgd_save: the weights seem to have been replaced since the last "
-                "synchronization, which a saved state does not record: call hk_local_sgd_reset "
-                "before saving");
+    hki_replacement seen = l->replacement;
+    if (l->since) observe_outside_of_step(l, &seen);
+    const uint64_t marks = l->since && !l->detection_off ? hki_replacement_marks(&seen) : 0;
     uint8_t *at = state;
     hki_put64(at, MAGIC);
     hki_put64(at + 8, kind(l));
     hki_put64(at + 16, l->steps);
-    hki_put64(at + 24, l->since);
+    hki_put64(at + 24, l->since | marks << MARKS_SHIFT);
     memcpy(at += HEAD, l->start, outer_bytes(l));
     at += outer_bytes(l);
     for (size_t i = 0; i < l->n; at += value_bytes(&l->params[i++]))
@@ -595,11 +713,12 @@ HK_API hk_status hk_local_sgd_load(hk_local_sgd *l, const void *state, size_t by
                                "hk_local_sgd_load: this is no state of these parameters: load what "
                                "hk_local_sgd_save wrote for the same list");
     l->steps = hki_get64(at + 16);
-    l->since = hki_get64(at + 24);
+    const uint64_t marks = hki_get64(at + 24) >> MARKS_SHIFT;
+    l->since = hki_get64(at + 24) - (marks << MARKS_SHIFT);
     memcpy(l->start, at += HEAD, outer_bytes(l));
     at += outer_bytes(l);
     for (size_t i = 0; i < l->n; at += value_bytes(&l->params[i++]))
         if (l->params[i].count) memcpy(l->params[i].values, at, value_bytes(&l->params[i]));
-    start_detection(l);
+    start_detection(l, (unsigned)marks);
     return HK_OK;
 }

@@ -132,11 +132,13 @@ def distributed_checkpoints(rank, folder):
             assert torch.equal(reduce(resumed), expected[0])
             assert torch.equal(train(*again), expected[1])
     checkpoint.load({"all": again[1]}, checkpoint_id=path)
-    with pytest.warns(UserWarning, match="all ranks loaded the same state"):
+    with pytest.raises(hocket.Invalid, match="all ranks loaded the same state"):
         train(*again)
+    again[1].reset()
+    train(*again)
     states = [None, None]
     dist.all_gather_object(states, state.state_dict())
-    with pytest.warns(UserWarning, match="residuals of another rank"):
+    with pytest.raises(hocket.Invalid, match="residuals of another rank"):
         loaded.load_state_dict(states[1 - rank])
 
 
@@ -284,6 +286,47 @@ def replaced_on_one_rank(rank, _folder):
             student.train(4)
 
 
+def slightly_changed_on_one_rank(rank, _folder):
+    """Any parameter, by far less than a step, and whatever follows before the synchronization."""
+    torch.manual_seed(0)
+    for before, index, end in itertools.product((0, 4, 6), (0, 2, 39), ("step", "finish", "save")):
+        weights = [nn.Parameter(torch.linspace(1, 2, 50)) for _ in range(40)]
+        outer, optimizer = LocalSGD(weights, 4), torch.optim.SGD(weights, 0.01)
+        with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
+            for steps in range(before + 4):
+                if steps == before and rank == 1:
+                    change = torch.randn(50) if before % 4 else torch.arange(50) == 7
+                    weights[index].data += 1e-6 * change
+                if steps == before and end == "finish":
+                    outer.finish()
+                if steps == before + 1 and end == "save":
+                    outer.load_state_dict(outer.state_dict())
+                optimizer.zero_grad()
+                (torch.cat(weights) * (1 + rank)).sum().backward()
+                optimizer.step()
+                outer.step()
+
+
+def changes_that_depend_on_the_rank(rank, _folder):
+    """Clipping, an embedding's max_norm and temporary noise act on some ranks only."""
+    torch.manual_seed(0)
+    table, scale = nn.Embedding(64, 4, max_norm=0.5), nn.Parameter(torch.tensor([1.0, 0.2]))
+    parameters = [table.weight, scale]
+    outer, optimizer = LocalSGD(parameters, 3), torch.optim.SGD(parameters, 0.05)
+    for step in range(12 + rank):
+        own = scale.detach().clone()
+        if rank == 0 and step == 1:
+            scale.data += 1e-4
+        optimizer.zero_grad()
+        rows = table(torch.arange(5 * step, 5 * step + 4)).sum() if rank else 0
+        (rows + (2 * rank - 1) * (scale[1] - scale[0])).backward()
+        scale.data.copy_(own)
+        optimizer.step()
+        outer.step()
+        scale.data.clamp_(0.18, 1.02)
+    outer.finish()
+
+
 def detection_off(rank, _folder):
     p = nn.Parameter(torch.ones(8))
     outer = LocalSGD([p], 1, lr=0.5, detect_replacement=False)
@@ -301,8 +344,7 @@ def rollback(_rank, _folder):
     student.train(20)
     student.load()
     student.train(1)
-    with pytest.warns(UserWarning, match="a saved state does not record"):
-        student.outer.state_dict()
+    student.outer.load_state_dict(through_file(student.outer.state_dict(), weights_only=True))
     with pytest.warns(UserWarning, match="replaced on 2 of 2 ranks"):
         student.train(16)
     assert student.has_teacher_weights()
@@ -368,6 +410,8 @@ def in_group(rank, ranks, place, case):
         states_of_0_2,
         replaced_on_all_ranks,
         replaced_on_one_rank,
+        slightly_changed_on_one_rank,
+        changes_that_depend_on_the_rank,
         detection_off,
         rollback,
         ordinary_changes,

@@ -45,14 +45,62 @@ def replaced_on_one_rank(comm):
         descend(weights, outer, 6)
         if comm.rank == 0:
             weights[...] = GOAL
-        if resets:
-            outer.reset()
-            assert (descend(weights, outer, 4) == GOAL).all()
-        else:
-            average = comm.all_reduce(weights) / 2
-            with pytest.warns(UserWarning, match=r"1 of 2 ranks \(first: rank 0\)"):
+        if not resets:
+            with pytest.raises(hocket.Invalid, match="replaced on rank 0 but not on rank 1"):
                 outer.finish()
-            assert (weights == average).all()
+        outer.reset()
+        assert (descend(weights, outer, 4) == GOAL).all()
+
+
+def slightly_changed_on_one_rank(comm):
+    for before, change, saves in itertools.product((0, 5, 8), (0.03, 1e-9), (False, True)):
+        weights = START.astype("f8")
+        outer = hocket.LocalSGD(comm, [weights], 8)
+        with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
+            for step in range(before + 8):
+                weights += change * GOAL * (1e-3 + (step == before and comm.rank == 1))
+                outer.step()
+                if saves and step == before + 1 and before != 5:
+                    outer.load_state_dict(outer.state_dict())
+    for before in (0, 6):  # no step follows, so any change shows
+        weights, outer = create(comm)
+        descend(weights, outer, before)
+        if comm.rank == 1:
+            weights[slice(None) if before else (0, 7)] *= 1.000001
+        with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
+            outer.finish()
+
+
+def noisy_steps(comm):
+    """On separable data, the lengths of a classifier's steps span many orders of magnitude."""
+    for every in (1, 2, 8):
+        random, weights = np.random.default_rng([every, comm.rank]), 3 * GOAL[0].astype("f8")
+        outer = hocket.LocalSGD(comm, [weights], every)
+        for x in random.normal(size=(80 + comm.rank, len(weights))):
+            label = np.sign(x @ GOAL[0])
+            weights += 0.01 * label * x / (1 + np.exp(label * x @ weights))
+            outer.step()
+        outer.finish()
+
+
+def states_of_other_ranks(comm):
+    weights, outer = create(comm)
+    first = outer.state_dict()
+    descend(weights, outer, 2)
+    state = outer.state_dict()
+    state["values"][0] = comm.broadcast(state["values"][0])
+    outer.load_state_dict(state)
+    with pytest.raises(hocket.Invalid, match="all ranks loaded the same state"):
+        descend(weights, outer, 2)
+    first["start"][0] += comm.rank
+    outer.load_state_dict(first)
+    with pytest.raises(hocket.Invalid, match="rank 1 goes on from other weights than rank 0"):
+        outer.finish()
+    outer.reset()
+    for _ in range(4):  # the same data give the same state
+        weights += 1
+        outer.step()
+        outer.load_state_dict(outer.state_dict())
 
 
 def detection_off(comm):
@@ -95,6 +143,13 @@ def rebound(comm):
     weights, outer = create(comm)
     with pytest.warns(UserWarning, match="update them in place"):
         descend(weights.copy(), outer, 8)
+    bias = np.zeros(3)
+    outer = hocket.LocalSGD(comm, [bias, weights], 4)
+    with pytest.raises(hocket.Invalid, match="rank 0 has new parameter objects"):
+        for _ in range(4):
+            bias += 1
+            weights = weights - 1
+            outer.step()
 
 
 def copies(comm):
@@ -120,7 +175,19 @@ def with_comm(_rank, _ranks, _place, case):
 
 
 @pytest.mark.parametrize(
-    "case", [replaced, replaced_on_one_rank, detection_off, bursts, warmup, rebound, copies]
+    "case",
+    [
+        replaced,
+        replaced_on_one_rank,
+        slightly_changed_on_one_rank,
+        noisy_steps,
+        states_of_other_ranks,
+        detection_off,
+        bursts,
+        warmup,
+        rebound,
+        copies,
+    ],
 )
 def test_local_sgd_state(tmp_path, case):
     run(2, tmp_path, with_comm, case)

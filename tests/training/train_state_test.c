@@ -134,6 +134,74 @@ static void replaced_weights(member *s)
 
 CASE(replaced_weights_are_no_outer_gradient, replaced_weights, 2)
 
+static hk_status resume(hk_local_sgd *outer)
+{
+    const size_t bytes = hk_local_sgd_state_bytes(outer);
+    void *saved = malloc(bytes);
+    hk_status status = hk_local_sgd_save(outer, saved, bytes);
+    if (!status) status = hk_local_sgd_load(outer, saved, bytes);
+    free(saved);
+    return status;
+}
+
+/* Each step scales the weights by 1 + 1e-6, and rank 1's load by `factor`. */
+static hk_status load_on_rank_1(member *s, hk_local_sgd *outer, float *weights, int before,
+                                float factor, bool resumes)
+{
+    hk_status status = HK_OK;
+    for (int step = 0; !status && step < before + EVERY; step++) {
+        for (int i = 0; i < COUNT; i++)
+            weights[i] *= s->rank == 1 && step == before ? factor : 1.000001F;
+        status = hk_local_sgd_step(outer, NULL);
+        if (!status && resumes && step == before) status = resume(outer);
+    }
+    return status;
+}
+
+static void replaced_on_one_rank(member *s)
+{
+    const char *const message = "replaced on rank 1 but not on rank 0";
+    float weights[COUNT];
+    hk_local_sgd *outer;
+    OK(s, create_diloco(s, weights, &outer));
+    for (int before = 0; before <= EVERY + 1; before++) {
+        REFUSED(s, load_on_rank_1(s, outer, weights, before, 1.002F, false), message);
+        OK(s, hk_local_sgd_reset(outer));
+        REFUSED(s, load_on_rank_1(s, outer, weights, before, -1, before % 2), message);
+        OK(s, hk_local_sgd_reset(outer));
+    }
+    fill(weights, 0, 1);
+    OK(s, hk_local_sgd_reset(outer));
+    weights[7] += s->rank == 1 ? copysignf(1e-5F, weights[7]) : 0; /* no step follows */
+    REFUSED(s, hk_local_sgd_finish(outer), message);
+    OK(s, hk_local_sgd_free(outer));
+}
+
+CASE(weights_replaced_on_one_rank_are_refused, replaced_on_one_rank, 2, 3)
+
+static void foreign_states(member *s)
+{
+    float weights[COUNT];
+    hk_local_sgd *outer;
+    OK(s, create_diloco(s, weights, &outer));
+    const size_t bytes = hk_local_sgd_state_bytes(outer);
+    void *saved = malloc(bytes);
+    OK(s, hk_local_sgd_save(outer, saved, bytes));
+    fill(weights, 0, 2);
+    OK(s, hk_local_sgd_reset(outer));
+    if (s->rank == 1) OK(s, hk_local_sgd_load(outer, saved, bytes));
+    free(saved);
+    REFUSED(s, hk_local_sgd_finish(outer), "rank 1 goes on from other weights than rank 0");
+    OK(s, hk_local_sgd_reset(outer));
+    OK(s, descend(outer, weights, 1));
+    OK(s, resume(outer)); /* as if all had loaded rank 0's */
+    weights[0] += 0.01F * (float)s->rank;
+    REFUSED(s, descend(outer, weights, EVERY), "all ranks loaded the same state");
+    OK(s, hk_local_sgd_free(outer));
+}
+
+CASE(states_of_other_ranks_or_runs_are_refused, foreign_states, 2)
+
 static void detection_switch(member *s)
 {
     float weights[COUNT];
@@ -236,6 +304,8 @@ int main(void)
         cmocka_unit_test(skipped_step_leaves_no_residual),
         cmocka_unit_test(unused_parameter_keeps_its_residual),
         cmocka_unit_test(replaced_weights_are_no_outer_gradient),
+        cmocka_unit_test(weights_replaced_on_one_rank_are_refused),
+        cmocka_unit_test(states_of_other_ranks_or_runs_are_refused),
         cmocka_unit_test(detection_can_be_turned_off),
         cmocka_unit_test(accumulated_step_is_an_outer_gradient),
         cmocka_unit_test(warmup_step_is_an_outer_gradient),

@@ -169,13 +169,13 @@ class WireState:
                 "WireState.load_state_dict: the key 'lost' is missing: pass the result of "
                 "WireState.state_dict()"
             )
-        if rank_key() not in saved and any(key.startswith("rank") for key in saved):
-            warnings.warn(
-                f"WireState: rank {dist.get_rank()} loads the residuals of another rank: save and "
-                "load one state for each rank",
-                stacklevel=2,
-            )
         lost = residuals(saved)
+        is_foreign = rank_key() not in saved and any(key.startswith("rank") for key in saved)
+        if is_foreign and any(t.any() for bucket in lost for t in bucket):
+            raise Invalid(
+                f"WireState.load_state_dict: rank {dist.get_rank()} got the residuals of another "
+                "rank: save and load one state for each rank, or start with a new WireState"
+            )
         known = lost[: len(self._first)]
         if lost and _sizes(known) != _sizes(self._first):  # one from before the first step is empty
             raise Invalid(f"WireState.load_state_dict: {OTHER}")
