@@ -125,7 +125,9 @@ void hki_segment_close(hki_segment *s)
 static void release(hki_segment *s, hki_piece *r)
 {
     uint8_t *ptr = s->base + r->offset;
+    if (r->exposed) hki_map_over(ptr, r->bytes, s->fd, r->offset); /* drops its private pages */
     if (!s->punches || !hki_punch(ptr, r->bytes)) memset(ptr, 0, r->bytes);
+    if (r->exposed) return hki_free(r);
     r->next = NULL;
     hki_piece **tail = &s->holes;
     while (*tail)
@@ -233,7 +235,7 @@ const hki_piece *hki_segment_allocation(const hki_segment *s, const void *ptr)
     return r;
 }
 
-bool hki_segment_find(const hki_segment *s, const void *ptr, size_t bytes, uint64_t *at)
+static bool find_offset(const hki_segment *s, const void *ptr, size_t bytes, uint64_t *at)
 {
     const uint8_t *p = ptr;
     if (p >= s->base && (size_t)(p - s->base) < s->used &&
@@ -250,6 +252,21 @@ bool hki_segment_find(const hki_segment *s, const void *ptr, size_t bytes, uint6
     return false;
 }
 
+static bool overlaps(const hki_piece *r, uint64_t offset, size_t bytes)
+{
+    return r->offset < offset + bytes && offset < r->offset + r->bytes;
+}
+
+bool hki_segment_find(const hki_segment *s, const void *ptr, size_t bytes, uint64_t *at)
+{
+    uint64_t offset;
+    if (!find_offset(s, ptr, bytes, &offset)) return false;
+    for (const hki_piece *r = HKI_UNLIKELY(s->has_late_writer) ? s->taken : NULL; r; r = r->next)
+        if (r->exposed && overlaps(r, offset, bytes)) return false;
+    *at = offset;
+    return true;
+}
+
 /* ---- Memory of the program */
 
 static int maps_of(hki_segment *s)
@@ -259,13 +276,38 @@ static int maps_of(hki_segment *s)
     return s->maps;
 }
 
-/* Are the alias's pages still those of the segment? */
+static void expose(hki_segment *s, uint64_t offset, size_t bytes)
+{
+    for (hki_piece *r = s->taken; r; r = r->next) {
+        if (!overlaps(r, offset, bytes)) continue;
+        r->exposed = true;
+        for (hki_segment_observer *o = s->observers; o; o = o->next)
+            o->before_free(o, s->base + r->offset); /* RDMA would go on with the old pages */
+    }
+}
+
+void hki_segment_detach(hki_segment *s, void *ptr, size_t bytes)
+{
+    hki_mapping m;
+    if (s->fd < 0 || !bytes) return;
+    const uintptr_t end = hki_round_up((uintptr_t)ptr + bytes, hki_page());
+    for (uintptr_t p = (uintptr_t)ptr / hki_page() * hki_page(); p < end; p = m.end) {
+        if (!hki_mapping_at(maps_of(s), (void *)p, &m)) return;
+        if (!m.shared || m.inode != hki_inode(s->fd)) continue;
+        const size_t n = hki_min(m.end, end) - p;
+        const uint64_t offset = m.offset + (p - m.start);
+        expose(s, offset, n);
+        hki_map_unshared((void *)p, n, s->fd, offset);
+    }
+}
+
+/* Are the alias's pages still those of the segment, or detached from them? */
 static bool holds(hki_segment *s, const hki_alias *a)
 {
     const uint64_t inode = hki_inode(s->fd);
     hki_mapping m;
     for (const uint8_t *p = a->at; p < a->at + a->bytes; p = (const uint8_t *)(uintptr_t)m.end)
-        if (!hki_mapping_at(maps_of(s), p, &m) || !m.shared || m.inode != inode ||
+        if (!hki_mapping_at(maps_of(s), p, &m) || m.inode != inode ||
             m.offset + ((uintptr_t)p - m.start) != a->offset + (size_t)(p - a->at))
             return false;
     return true;

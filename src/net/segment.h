@@ -80,6 +80,7 @@ typedef struct hki_piece {
     /* The fork epochs in which children inherit it (os/fork_memory.h). From 0: none. */
     uint64_t inherited_from, inherited_to;
     bool abandoned; /* see hki_segment_abandon */
+    bool exposed;   /* a peer may still write to it: it is neither offered nor used again */
     struct hki_piece *next;
 } hki_piece;
 
@@ -110,6 +111,7 @@ typedef struct hki_segment {
     int maps;     /* hki_maps_open, on first use */
     bool asked;   /* there was a first use */
     bool punches; /* the system takes memory back, and it reads as zeros then */
+    bool has_late_writer;  /* a peer was stopped in a direct write when a communicator failed */
     bool no_membarrier;    /* `fences` in its header stays 0 from now on */
     bool unfenced_writers; /* it was 1 before, and endpoints of that time do not read it again */
 } hki_segment;
@@ -133,6 +135,9 @@ void hki_segment_full_text(const hki_segment *, size_t bytes, char error[160]);
 bool hki_segment_free(hki_segment *, void *ptr);
 /* Keeps an allocation mapped until the process ends, because a device may still access it. */
 void hki_segment_abandon(hki_segment *, const void *ptr);
+/* Puts the buffer of a failed operation beyond the reach of a late writer. Its pages become
+ * private, with their address and contents. Other threads may use them meanwhile. */
+void hki_segment_detach(hki_segment *, void *ptr, size_t bytes);
 /* Returns the allocation that contains ptr, or NULL. */
 const hki_piece *hki_segment_allocation(const hki_segment *, const void *ptr);
 

@@ -114,6 +114,23 @@ bool hki_map_again(void *at, void *shared, size_t bytes)
     return mremap(shared, 0, bytes, MREMAP_MAYMOVE | MREMAP_FIXED, at) != MAP_FAILED;
 }
 
+bool hki_map_unshared(void *at, size_t bytes, int fd, uint64_t offset)
+{
+    HKI_ASSERT(whole_pages(at, bytes, offset));
+    if (mmap(at, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_FIXED | MAP_NORESERVE, fd,
+             (off_t)offset) == MAP_FAILED)
+        return false;
+    /* A page follows the file until its first write. */
+    for (size_t done = 0; done < bytes; done += hki_page()) {
+        uint8_t *byte = (uint8_t *)at + done;
+        uint8_t seen = __atomic_load_n(byte, __ATOMIC_RELAXED);
+        while (!__atomic_compare_exchange_n(byte, &seen, seen, true, __ATOMIC_SEQ_CST,
+                                            __ATOMIC_SEQ_CST))
+            continue;
+    }
+    return true;
+}
+
 bool hki_map_private_over(void *at, size_t bytes)
 {
     HKI_ASSERT(whole_pages(at, bytes, 0));

@@ -145,6 +145,8 @@ bool hki_mapping_at(int maps, const void *address, hki_mapping *);
 uint64_t hki_inode(int fd);
 /* Whole pages in the place of whatever is mapped there. */
 bool hki_map_over(void *at, size_t bytes, int fd, uint64_t offset);
+/* A copy of that part of the file, which is mapped there. Other threads may write meanwhile. */
+bool hki_map_unshared(void *at, size_t bytes, int fd, uint64_t offset);
 bool hki_map_private_over(void *at, size_t bytes); /* a copy; other threads may read meanwhile */
 /* The pages of a shared mapping, which stays, in the place of whatever is mapped at `at`. */
 bool hki_map_again(void *at, void *shared, size_t bytes);

@@ -23,8 +23,13 @@ static void await_puts(void *context, bool keeps_p2p)
     /* Who puts into our buffers has not seen this yet; a moment later none does. */
     const uint64_t until = hki_now_us() + PUTTING_US;
     for (uint32_t r = 0; r < a->shape.ranks; r++)
-        while (r != a->shape.rank && is_putting(a, r) && hki_now_us() < until)
+        while (r != a->shape.rank && is_putting(a, r)) {
+            if (hki_now_us() >= until) {
+                a->segment->has_late_writer = true;
+                return;
+            }
             hki_yield();
+        }
 }
 
 static hki_port *port(void *area, uint32_t channel) { return hki_shm_port(area, channel); }

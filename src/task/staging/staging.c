@@ -101,7 +101,7 @@ void hki_staging_unpin(hki_tasks *tasks)
     if (!s || !s->pinning) return;
     hki_lock_give(&tasks->engine->lock);
     if (hki_staging_busy(tasks)) hki_staging_flush(tasks);
-    s->abandoned = !hki_pinning_end(s->pinning, !hki_staging_busy(tasks), hki_now_us() + UNPIN_US);
+    s->abandoned |= !hki_pinning_end(s->pinning, !hki_staging_busy(tasks), hki_now_us() + UNPIN_US);
     s->pinning = NULL;
     hki_lock_take(&tasks->engine->lock);
 }

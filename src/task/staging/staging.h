@@ -90,7 +90,7 @@ typedef struct hki_staging {
     uint8_t *pool;               /* shared by all of them */
     hki_pinning *pinning;
     uint64_t pin_deadline_us; /* after it, copies no longer wait for the pinning */
-    bool abandoned;           /* the driver may use the pool after the communicator's end */
+    bool abandoned;           /* the driver or a peer may use the pool after the communicator */
     size_t window_bytes, p2p_bytes;
     hki_pinned_buffer windows[HKI_CHANNELS][HKI_WINDOW_BUFFERS];
     hki_pinned_buffer p2p[HKI_DIRECTIONS][HKI_P2P_BUFFERS];
