@@ -34,7 +34,7 @@ static void before_fork(void)
     still = hki_process.engine && hki_engine_try_lock(hki_process.engine);
     if (!hki_fork_memory_prepare())
         HKI_LOG(WARN, SHM, -1,
-                "fork: cannot copy registered memory for the child, which must not use or free it: "
+                "fork: cannot copy registered memory, so the child exits or gets none of it: "
                 "check `ulimit -v` and `ulimit -n`, or deregister it before the fork");
 }
 

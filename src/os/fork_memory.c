@@ -11,6 +11,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <unistd.h>
 
 #define MAX_TOKENS 64 /* further children share the newest token */
 
@@ -45,6 +46,7 @@ static struct {
     size_t trackers, ntokens;
     child_token tokens[MAX_TOKENS];
     fork_snapshot *snapshots; /* during a fork */
+    bool shares_ranges;       /* during a fork: their addresses could not be found */
     void *token_page;         /* during a fork */
 } state = {.lock = PTHREAD_MUTEX_INITIALIZER, .epoch = 1};
 
@@ -118,6 +120,7 @@ static void *pages_of(fork_snapshot *s) { return (uint8_t *)s + hki_page(); }
 static bool take_snapshots(void)
 {
     FILE *maps = fopen("/proc/self/maps", "re");
+    state.shares_ranges = !maps;
     if (!maps) return false;
     bool complete = true;
     char line[256];
@@ -219,6 +222,7 @@ bool hki_fork_memory_prepare(void)
 {
     pthread_mutex_lock(&state.lock);
     state.token_page = NULL;
+    state.shares_ranges = false;
     if (state.trackers) map_token();
     state.epoch++;
     return !state.ranges || take_snapshots();
@@ -237,6 +241,7 @@ void hki_fork_memory_parent(void)
 
 void hki_fork_memory_child(void)
 {
+    if (state.shares_ranges) _exit(127); /* its writes would change the parent's data */
     while (state.snapshots) {
         fork_snapshot *s = state.snapshots;
         state.snapshots = s->next;

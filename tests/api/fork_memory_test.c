@@ -6,6 +6,7 @@
 
 #include <stdatomic.h>
 #include <sys/mman.h>
+#include <sys/resource.h>
 #include <sys/socket.h>
 
 enum { BYTES = 1 << 20 };
@@ -59,6 +60,21 @@ static void resume(paused_child child)
 {
     close(child.socket);
     MUST(exit_code(child.pid) == 0);
+}
+
+static int a_child_without_a_copy_ends(int rank, int ranks, int out)
+{
+    struct rlimit files;
+    hk_comm *comm = join(out);
+    uint8_t *x = registered(comm, 1);
+    MUST(getrlimit(RLIMIT_NOFILE, &files) == 0);
+    MUST(setrlimit(RLIMIT_NOFILE, &(struct rlimit){0, files.rlim_max}) == 0);
+    const pid_t pid = fork();
+    if (pid == 0) _exit(x[0] = 99);
+    MUST(setrlimit(RLIMIT_NOFILE, &files) == 0);
+    MUST(exit_code(pid) == 127 && filled(x, 1));
+    MUST(hk_mem_deregister(comm, x) == HK_OK);
+    return hk_comm_destroy(comm) ? say_error(out, NULL) : FINE;
 }
 
 static int registered_memory_is_copied(int rank, int ranks, int out)
@@ -210,6 +226,7 @@ int main(void)
 {
     const struct CMUnitTest tests[] = {
         ON_TWO_RANKS(registered_memory_is_copied),
+        ON_TWO_RANKS(a_child_without_a_copy_ends),
         ON_TWO_RANKS(allocated_memory_stays_with_a_child),
         ON_TWO_RANKS(many_children_are_tracked),
         ON_TWO_RANKS(registered_memory_is_shared_on_request),
