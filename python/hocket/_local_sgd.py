@@ -139,10 +139,11 @@ class Meetings(ABC):
 
     def _marks(self) -> int:
         """Returns what a saved state must record of weights that were replaced."""
+        if not (self._since and self._detect_replacement):
+            return 0
         detector, sample = copy.deepcopy(self._detector), self._sample()
-        if self._since:
-            detector.end_outside_of_step(sample, detector.classify(sample))
-        return detector.marks() if self._since and self._detect_replacement else 0
+        detector.end_outside_of_step(sample, detector.classify(sample))
+        return detector.marks()
 
     def reset(self) -> None:
         """Restarts from rank 0's present parameters, without outer momentum.
