@@ -183,6 +183,7 @@ static hk_status wished_algorithm(hk_comm *comm, hki_op op, const hk_options *o,
 
 static hk_status issue(hk_comm *comm, hk_request *t, const hk_options *o, hk_request **request)
 {
+    if (o) t->origin = (uint16_t)o->priority;
     const hk_status status = hki_issue_with(t, o);
     return status ? status : hki_issue(comm, t, request);
 }
@@ -280,10 +281,24 @@ static HKI_INLINED hk_status fast_path(hk_comm *comm, const call_args *g, hki_en
     return HK_OK;
 }
 
+/* Applies the flags of unstable/flags.h. The origin leaves the tag, so that it is in no plan or
+ * signature, and reaches the task as the priority, which callers cannot set. */
+static void apply_tool_flags(unsigned flags, hki_call *c, hk_options *o)
+{
+    const uint32_t origin = (uint32_t)o->tag >> HK_TOOL_ORIGIN_SHIFT;
+    c->has_origins = flags & HK_TOOL_ORIGINS;
+    if (c->has_origins && origin < HKI_ORIGINS) {
+        o->tag -= (int)(origin << HK_TOOL_ORIGIN_SHIFT);
+        o->priority = (int)origin;
+    }
+    if (flags & HK_TOOL_PAIRWISE_TYPES && hki_op_own_counts(c->op))
+        c->pair_type = (uint32_t)hki_mix(c->dtype + 1U, (uint32_t)o->tag) | 1;
+}
+
 static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options *options,
                             hk_request **request)
 {
-    const hk_options o = options ? *options : (hk_options)HK_OPTIONS_INIT;
+    hk_options o = options ? *options : (hk_options)HK_OPTIONS_INIT;
     hki_call c;
     size_t in = 0, out = 0;
     char error[160];
@@ -300,6 +315,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);
     if (status) return status;
+    apply_tool_flags(comm->settings.flags, &c, &o);
     const bool may_repeat = comm->fast_path || hki_link_update_note(comm, &c, &o);
     if (where.gpu != HKI_HOST && !where.host_access)
         return launch_on_gpu(comm, g, &c, wish, &where, &o, request);
@@ -322,7 +338,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                         .in_place = c.in_place};
     }
     if (options || e->stray || !fast_path_ok(comm, g, e, request))
-        return launch(comm, g, e, in, out, NULL, options, request);
+        return launch(comm, g, e, in, out, NULL, options ? &o : NULL, request);
     hki_cache_unpin(e);
     return fast_path(comm, g, e, in, out, request);
 }

@@ -163,7 +163,7 @@ HK_API hk_status hk_comm_set_flags(hk_comm *comm, unsigned flags)
 {
     const hk_status status = hki_comm_usable(comm);
     if (status) return status;
-    if (flags & ~(HK_SYNC_ROOTED | HK_NO_SELF_SENDS))
+    if (flags & ~(HK_SYNC_ROOTED | HK_NO_SELF_SENDS | HK_TOOL_FLAGS))
         return hki_error(comm, HK_INVALID,
                          "hk_comm_set_flags: flags is %#x: combine HK_SYNC_ROOTED and "
                          "HK_NO_SELF_SENDS, or pass 0",

@@ -93,7 +93,7 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     }
     if (some_host || (in_device && out_device && in.gpu != out.gpu))
         return different_places(comm, call, &in, &out);
-    if (o && o->after_count)
+    if (o && o->after_count && !(comm->settings.flags & HK_TOOL_OWN_EVENTS))
         return hki_error(comm, HK_UNSUPPORTED,
                          "%s: options.after is not available with GPU buffers: order the call "
                          "with options.stream",

@@ -123,8 +123,16 @@ typedef struct hki_run {
     uint32_t culprit;
     uint64_t sent, expected;
     bool to_culprit;
+    uint16_t origin, racing_origin; /* its own; of the culprit if the two race, or else its own */
     uint32_t steps_done; /* over all chunks, for reports */
 } hki_run;
+
+/* Call it after hki_run_start. */
+static inline void hki_run_set_origin(hki_run *r, uint16_t origin)
+{
+    r->origin = r->racing_origin = origin;
+    r->fingerprint += hki_origin_term(origin);
+}
 
 /* Returns how many pointers a run's `places`, `sources` and `marks` take together. */
 static inline size_t hki_run_lists_length(size_t ranks) { return 4 * ranks + 2; }

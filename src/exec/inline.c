@@ -29,6 +29,7 @@ void hki_run_start(hki_run *r, const hki_program *g, hki_port *port, const void 
     r->waits_to_send = false;
     r->status = HK_OK;
     r->sent = r->expected = 0;
+    r->origin = r->racing_origin = 0;
 }
 
 void hki_run_lend(hki_run *r, size_t in_bytes, size_t out_bytes, bool fetched)

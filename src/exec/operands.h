@@ -6,8 +6,10 @@
 
 #include "exec/exec.h"
 
-/* The message is not what was expected. */
-hki_go hki_step_mismatch(hki_run *, uint32_t peer, const hki_msg *);
+/* The message lacks the expected length or fingerprint. Returns HKI_GO if only its origin differs,
+ * and the two do not race. */
+hki_go hki_step_mismatch(hki_run *, uint32_t peer, const hki_msg *, size_t bytes,
+                         uint64_t fingerprint);
 
 /* ---- Why a step cannot go on */
 
@@ -42,8 +44,9 @@ static inline hki_go incoming(hki_run *r, uint32_t peer, size_t bytes, uint64_t 
     hki_msg m;
     const hki_go go = r->port->ops->peek(r->port, peer, &m);
     if (HKI_LIKELY(go == HKI_GO)) {
-        if (HKI_UNLIKELY(((m.fingerprint ^ fingerprint) & m.mask) || m.bytes != bytes))
-            return hki_step_mismatch(r, peer, &m);
+        if (HKI_UNLIKELY(((m.fingerprint ^ fingerprint) & m.mask) || m.bytes != bytes) &&
+            hki_step_mismatch(r, peer, &m, bytes, fingerprint) != HKI_GO)
+            return HKI_BROKEN;
         if (HKI_UNLIKELY(m.placed && !placed))
             return broken(r, HK_CORRUPT, peer); /* no place was posted there */
         if (placed) *placed = m.placed;

@@ -46,6 +46,7 @@ void hki_run_start_part(hki_run *r, hki_program *g, const hki_run *whole, hki_sp
     g->chunks = (uint32_t)first_chunk(g->chunks, split, k + 1);
     hki_run_start(r, g, r->port, whole->base[HKI_IN], whole->base[HKI_OUT], r->base[HKI_TEMP],
                   r->lent, whole->fingerprint);
+    r->origin = r->racing_origin = whole->origin;
     r->streams_from = whole->streams_from;
     if (hki_op_own_counts(g->plan->call.op)) {
         g->steps = (hki_ready *)(void *)(r->done + hki_round_up(steps, 2));

@@ -89,7 +89,8 @@ static uint8_t kind_of_small(const hki_plan *p, const hki_step *s)
 /* In all_to_all_v, gather_v and scatter_v only the two ends of a transfer can tell whether their
  * counts agree. So what a rank sends to another says, with its fingerprint, how many elements it
  * expects from there and, if they need several messages, how many it sends. Both ends then find a
- * difference before anything is left unread. Counts are compared modulo 2^32. */
+ * difference before anything is left unread. Counts are compared modulo 2^32. If any elements go
+ * between the two, it also has the pair_type. */
 static inline uint64_t counts_told(const hki_program *g, const hki_step *s)
 {
     const hki_plan *p = g->plan;
@@ -104,9 +105,10 @@ static inline uint64_t counts_told(const hki_program *g, const hki_step *s)
     const size_t to_peer = hki_plan_between(p, HKI_IN, peer),
                  from_peer = hki_plan_between(p, HKI_OUT, peer);
     const size_t sent = sends ? to_peer : from_peer, expected = sends ? from_peer : to_peer;
+    const uint64_t type = sent || expected ? p->call.pair_type : 0;
     if (HKI_UNLIKELY(p->call.phase == HKI_COUNTS_ONLY)) /* a token may carry only the low half */
-        return (uint32_t)(hki_op_rooted(p->call.op) ? sent : expected);
-    return (uint32_t)expected | (sent > g->w ? (uint64_t)(uint32_t)sent << 32 : 0);
+        return type + (uint32_t)(hki_op_rooted(p->call.op) ? sent : expected);
+    return type + ((uint32_t)expected | (sent > g->w ? (uint64_t)(uint32_t)sent << 32 : 0));
 }
 
 /* Does it send or read an encoded message? */

@@ -313,6 +313,25 @@ static void compare_memory(hki_tasks *tasks, uint32_t culprit, const hk_request 
                               .theirs = theirs};
 }
 
+/* Finds the differences that are in no history: in origins, and in the types of a pair. */
+static bool compare_pair(hki_tasks *tasks, uint32_t culprit, const hk_request *t,
+                         hki_failure_detail *c)
+{
+    hki_call_record record;
+    hki_signature theirs = c->mine;
+    if (t->run.racing_origin != t->run.origin) {
+        c->mine.tag |= t->run.origin << HK_TOOL_ORIGIN_SHIFT;
+        theirs.tag |= t->run.racing_origin << HK_TOOL_ORIGIN_SHIFT;
+    } else if (hki_signature_is_pairwise(&theirs)) {
+        if (!hki_rank_entered(tasks, culprit, t->seq, &record)) return true; /* nothing is sure */
+        memcpy(&theirs, record.body, sizeof theirs);
+    }
+    if (theirs.dtype == c->mine.dtype && theirs.tag == c->mine.tag) return false;
+    c->their_seq = c->seq;
+    c->theirs = theirs;
+    return true;
+}
+
 static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uint64_t now_us)
 {
     const hk_request *t = fault->task;
@@ -343,7 +362,8 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
         c.theirs.op = HKI_UNKNOWN_OP;
         hki_mismatch_find(tasks, &c, &n.culprit);
         if (c.their_seq && hki_signature_leaves(&c.theirs)) n.status = HK_PEER_LEFT;
-        if (!c.their_seq && t && hki_mismatch_agrees(tasks, fault->culprit, t->seq)) {
+        if (!c.their_seq && t && hki_mismatch_agrees(tasks, fault->culprit, t->seq) &&
+            !compare_pair(tasks, fault->culprit, t, &c)) {
             c.sent = t->run.sent;
             c.expected = t->run.expected;
             c.to_culprit = t->run.to_culprit;
@@ -476,6 +496,16 @@ bool hki_failure_accept(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     return true;
 }
 
+/* If only counts differ, both ranks have made the call. A pair's types are in no history, so they
+ * need the call's own record. */
+static bool is_pair_known(hki_tasks *tasks, const hk_request *t)
+{
+    const uint32_t culprit = tasks->fault.culprit;
+    return hki_mismatch_agrees(tasks, culprit, t->seq) &&
+           (!t->signature || !hki_signature_is_pairwise(t->signature) ||
+            hki_rank_entered(tasks, culprit, t->seq, &(hki_call_record){0}));
+}
+
 /* Checks whether it is known what all ranks called, or whether the report has waited for that long
  * enough. Ranks on other hosts tell their calls when this one tells its own. */
 static bool is_known(hki_tasks *tasks, uint64_t now_us)
@@ -486,9 +516,7 @@ static bool is_known(hki_tasks *tasks, uint64_t now_us)
     uint32_t culprit;
     if (!tasks->fault.since_us) tasks->fault.since_us = now_us;
     if (now_us >= tasks->fault.since_us + MISMATCH_US) return true;
-    /* If only counts differ, both ranks have made the call. */
-    if (hki_mismatch_find(tasks, &c, &culprit) &&
-        (c.their_seq || !t || hki_mismatch_agrees(tasks, tasks->fault.culprit, t->seq)))
+    if (hki_mismatch_find(tasks, &c, &culprit) && (c.their_seq || !t || is_pair_known(tasks, t)))
         return true;
     for (uint32_t r = 0; routes->remote && r < routes->shape.ranks; r++)
         if (!hki_routes_local(routes, r)) routes->remote->ops->gone(routes->remote, r, now_us);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/part_port.h"
 
+#include "base/origin.h"
+
 static hki_go pass_on(hki_port *port, const hki_port *from, hki_go go)
 {
     if (HKI_UNLIKELY(from->status)) hki_port_break(port, from->status, from->culprit);
@@ -42,6 +44,12 @@ static bool settled(hki_port *port, uint64_t mark, bool up_to)
     return is_settled;
 }
 
+static bool is_of_call(const hki_part_port *p, const hki_msg *m)
+{
+    const uint32_t origin = hki_origin_of_term(m->fingerprint - p->fingerprint, m->mask);
+    return origin < (p->has_origins ? HKI_ORIGINS : 1);
+}
+
 /* A message of another call belongs to a later one: part 0 has compared the calls. */
 static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
 {
@@ -50,7 +58,7 @@ static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
         hki_port *in = p->channel[c];
         if (!in || (p->in[peer] && p->in[peer] != c)) continue;
         const hki_go go = pass_on(port, in, in->ops->peek(in, peer, m));
-        if (go == HKI_GO && !((m->fingerprint ^ p->fingerprint) & m->mask)) p->in[peer] = c;
+        if (go == HKI_GO && is_of_call(p, m)) p->in[peer] = c;
         if (go == HKI_BROKEN || (go == HKI_GO && p->in[peer])) return go;
     }
     /* A local rank may be waiting for a copy of a zero-copy message on the other channel. */

@@ -22,6 +22,7 @@ typedef struct hki_part_port {
     hki_part_channel *in; /* by rank; zero at the start */
     uint64_t fingerprint; /* of the call */
     uint64_t mark;        /* of the last zero-copy send; zero at the start */
+    bool has_origins;     /* see base/origin.h */
 } hki_part_port;
 
 /* Has only the functions that the event-driven executor calls. */

@@ -16,6 +16,7 @@
 #ifndef HKI_CALL_H
 #define HKI_CALL_H
 
+#include "base/origin.h"
 #include "codec/codec.h"
 #include "plan/layout.h"
 
@@ -117,6 +118,8 @@ typedef struct hki_call {
     bool in_place;
     bool synchronous; /* a rooted collective under HK_SYNC_ROOTED */
     hki_phase phase;
+    bool has_origins;   /* under HK_TOOL_ORIGINS */
+    uint32_t pair_type; /* under HK_TOOL_PAIRWISE_TYPES, a hash of type and tag; otherwise 0 */
     uint32_t subparts; /* if above 1, so many parts together form one part of the reference */
     const hki_layout *layout; /* who is on which host; NULL: not known */
     const hki_codec *codec;   /* how values travel between hosts; NULL: as they are */

@@ -29,7 +29,7 @@ void hki_signature_of(const hki_call *c, int tag, uint64_t count, uint64_t reduc
                          .count = count,
                          .tag = tag,
                          .algorithm = algorithm ^ c->synchronous,
-                         .reduction = reduction};
+                         .reduction = c->pair_type ? HKI_PAIRWISE : reduction};
 }
 
 uint64_t hki_signature_seed(uint64_t uid, const hki_signature *d)
@@ -39,6 +39,7 @@ uint64_t hki_signature_seed(uint64_t uid, const hki_signature *d)
     /* In these operations a rank may have no buffers at all. */
     if (hki_op_is_collective(d->op) && hki_op_own_counts((hki_op)d->op))
         uncounted.wire &= ~HKI_ON_GPU;
+    if (hki_signature_is_pairwise(d)) uncounted.tag = uncounted.dtype = 0;
     return hki_hash_bytes(uid, &uncounted, sizeof uncounted);
 }
 

@@ -13,6 +13,8 @@ enum { HKI_PREMUL_SUM = 0xfd, HKI_USER_OP, HKI_NO_REDUCTION };
 
 #define HKI_ON_GPU 0x80 /* in hki_signature.wire: the call's buffers are on a GPU */
 
+#define HKI_PAIRWISE 1 /* as hki_signature.reduction of a call with hki_call.pair_type */
+
 /* A call as shown to others. */
 typedef struct hki_signature {
     uint8_t op, dtype, redop, wire; /* wire: hki_codec.number; 0: none */
@@ -30,6 +32,12 @@ _Static_assert(sizeof(hki_signature) == 32, "fixed size");
 static inline bool hki_signature_leaves(const hki_signature *s)
 {
     return s->op == HKI_BARRIER && s->count == HKI_LEAVING;
+}
+
+/* Returns whether type and tag need only agree between ranks that exchange elements. */
+static inline bool hki_signature_is_pairwise(const hki_signature *s)
+{
+    return s->redop == HKI_NO_REDUCTION && s->reduction == HKI_PAIRWISE;
 }
 
 /* What ranks can compare of a reduction: the bits of premul_sum's factor; of a user's function

@@ -122,6 +122,7 @@ void hki_task_begin_run(hk_request *t, const void *in, void *out)
     void *temp = take(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g));
     void *done = take(&ch->done, &ch->next_done, hki_program_done_bytes(g));
     hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);
+    hki_run_set_origin(&t->run, t->origin);
     hki_run_set_lists(&t->run, ch->lists, tasks->routes->shape.ranks);
     t->run.residual = t->residual;
     t->run.fetched = false;

@@ -113,7 +113,8 @@ void hki_parallel_start(hk_request *t)
                                               .ranks = routes->shape.ranks,
                                               .rank = routes->shape.rank},
                                      .in = memset(part->port.in, 0, routes->shape.ranks),
-                                     .fingerprint = t->fingerprint};
+                                     .fingerprint = t->fingerprint,
+                                     .has_origins = t->entry->plan.call.has_origins};
         if (!k || !uses_workers) continue;
         const uint32_t c = worker_channel(tasks, t->channel, k);
         if (!hki_routes_open_channel(routes, c)) call->connected = HKI_BROKEN;

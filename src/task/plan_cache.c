@@ -257,7 +257,8 @@ static inline uint64_t make_key(hki_key *key, const hki_call *c, hki_wish wish, 
     memset(key, 0, sizeof *key); /* compared whole, padding included */
     key->op = (uint8_t)c->op;
     key->dtype = (uint8_t)c->dtype;
-    key->form = (uint8_t)(c->in_place | c->phase << 1 | c->synchronous << 3);
+    key->form = (uint8_t)(c->in_place | c->phase << 1 | c->synchronous << 3 | c->has_origins << 4 |
+                          !!c->pair_type << 5);
     key->size_class = size_class;
     key->root = c->root;
     key->redop = (uintptr_t)c->redop;

@@ -39,6 +39,7 @@ struct hk_request {
     bool calling;                 /* finished, and its callback has not returned */
     bool is_split;                /* it runs in parts: see task/parallel.h */
     hki_transit transit;
+    uint16_t origin; /* see base/origin.h */
     hk_status status;
     const hki_signature *signature;
     hki_after_list after;

@@ -45,7 +45,8 @@ static HKI_INLINED void hki_task_enlist(hki_tasks *tasks, hk_request *t)
 {
     if (t->kind == HKI_TASK_COLLECTIVE) hki_task_enqueue(tasks, t);
     t->order = ++tasks->dependencies.submitted;
-    if (t->after.each && !tasks->dependencies.event_wait) tasks->dependencies.event_wait = t;
+    if (t->after.each && !tasks->dependencies.event_wait && !(tasks->flags & HK_TOOL_OWN_EVENTS))
+        tasks->dependencies.event_wait = t;
     t->prev = tasks->last;
     if (tasks->last)
         tasks->last->next = t;

@@ -57,7 +57,8 @@ void hki_p2p_submit(hk_request *t)
     hki_p2p_insert_by_tag(t->kind == HKI_TASK_RECV ? &p2p->receives : &p2p->sends, t);
     /* A match could finish the task, so it is left to the next progress. */
     const bool may_match = t->kind == HKI_TASK_RECV && p2p->waiting;
-    if (!may_match && (!t->tasks->dependencies.event_wait || hki_dependency_events_done(t)))
+    const bool has_events = t->tasks->dependencies.event_wait || t->after.each;
+    if (!may_match && (!has_events || hki_dependency_events_done(t)))
         hki_p2p_start_or_block(t);
     else
         hki_p2p_make_ready(t);

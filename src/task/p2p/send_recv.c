@@ -13,10 +13,15 @@ hk_request *hki_p2p_new(hki_tasks *tasks, const hki_signature *call, const void 
 static bool start_ready(hki_tasks *tasks)
 {
     bool any = false;
-    while (tasks->p2p.ready && !hki_stopped(tasks)) {
-        hk_request *t = hki_tree_owner(hki_tree_lower_bound(tasks->p2p.ready, 0),
+    for (uint64_t from = 0; tasks->p2p.ready && !hki_stopped(tasks);) {
+        hk_request *t = hki_tree_owner(hki_tree_lower_bound(tasks->p2p.ready, from),
                                        offsetof(hk_request, ready_node));
-        if (!hki_dependency_events_done(t)) break; /* all later tasks wait too */
+        if (!t) break;
+        if (!hki_dependency_events_done(t)) {
+            if (tasks->dependencies.event_wait) break; /* all later tasks wait too */
+            from = t->order + 1;
+            continue;
+        }
         hki_tree_remove(&tasks->p2p.ready, &t->ready_node);
         hki_p2p_start_or_block(t);
         if (t->kind == HKI_TASK_RECV && t->p2p == HKI_P2P_CLEAR)

@@ -263,7 +263,7 @@ static bool begin_window(hk_request *t)
     const hki_encoded earlier = t->run.coding;
     hki_task_begin_run(t, in->host, buffer_of(t, k, HKI_TO_DEVICE)->host);
     /* Transports match a direct write with its place by the fingerprint. */
-    t->run.fingerprint = hki_mix(t->fingerprint, k);
+    t->run.fingerprint = hki_mix(t->fingerprint, k) + hki_origin_term(t->origin);
     if (t->residual) t->run.residual = t->residual + k * w->width;
     if (k) t->run.coding = earlier;
     const size_t in_bytes = hki_in_bytes(&c);

@@ -1,0 +1,21 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Flags of hk_comm_set_flags for the PyTorch backend. May change with any release. */
+#ifndef HOCKET_UNSTABLE_FLAGS_H
+#define HOCKET_UNSTABLE_FLAGS_H
+
+/* options.after delays only its own operation, as a pending one on the same memory would. It also
+ * works with GPU buffers. */
+#define HK_TOOL_OWN_EVENTS 0x10000U
+/* all_to_all_v, gather_v and scatter_v compare type and tag only between ranks that exchange
+ * elements. So a rank without data need not know the others' type. */
+#define HK_TOOL_PAIRWISE_TYPES 0x20000U
+/* Bits 20 to 28 of a collective's tag are its origin, unless a higher bit is set. The lowest of
+ * them says that the call may be ahead of one from a callback. The others identify the callback
+ * that makes this call, or are 0. Origins may differ between ranks, except that a call which may be
+ * ahead matches no call from another callback than its own. */
+#define HK_TOOL_ORIGINS 0x40000U
+#define HK_TOOL_ORIGIN_SHIFT 20
+
+#define HK_TOOL_FLAGS (HK_TOOL_OWN_EVENTS | HK_TOOL_PAIRWISE_TYPES | HK_TOOL_ORIGINS)
+
+#endif
