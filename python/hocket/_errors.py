@@ -10,11 +10,24 @@ The text is the library's own sentence: rank, operation, cause, remedy.
 
 from __future__ import annotations
 
+# As is_control in src/base/escape.c, and the surrogates that stand for invalid bytes in a name.
+_CONTROLS = [(0, 0x1F), (0x7F, 0x9F), (0x2028, 0x202E), (0x2066, 0x2069), (0xDC80, 0xDCFF)]
+_CONTROLS += [(0xFEFF, 0xFEFF), (0xFFFE, 0xFFFF)]
+_ESCAPES = {c: ascii(chr(c))[1:-1] for first, last in _CONTROLS for c in range(first, last + 1)}
+
+
+def escaped(text: object) -> str:
+    """Returns the text with escape sequences for the characters that control a terminal."""
+    return str(text).translate(_ESCAPES)
+
 
 class Error(RuntimeError):
     """Any failure of hocket. ``status`` is the number in hocket.h (negative)."""
 
     status: int = 0
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*(escaped(a) if isinstance(a, str) else a for a in args))
 
 
 class Invalid(Error, ValueError):

@@ -128,9 +128,9 @@ static void counts_text(const hki_failure_detail *c, uint32_t culprit, const hki
     const uint32_t sender = hki_routes_job_rank(routes, from),
                    receiver = hki_routes_job_rank(routes, to);
     const hki_op op = (hki_op)c->mine.op;
-    hki_append(out, "%s #%llu: rank %u sends %llu elements to rank %u, which expects %llu. ",
-               hki_op_name(op), (unsigned long long)c->seq, sender, (unsigned long long)c->sent,
-               receiver, (unsigned long long)c->expected);
+    hki_append(out, "%s #%llu of %s: rank %u sends %llu elements to rank %u, which expects %llu. ",
+               hki_op_name(op), (unsigned long long)c->seq, hk_dtype_name((hk_dtype)c->mine.dtype),
+               sender, (unsigned long long)c->sent, receiver, (unsigned long long)c->expected);
     if (op == HKI_GATHER_V || op == HKI_SCATTER_V)
         hki_append(out, "Make count of rank %u and counts[%u] of rank %u, the root, equal",
                    op == HKI_GATHER_V ? sender : receiver, op == HKI_GATHER_V ? from : to,

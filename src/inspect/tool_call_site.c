@@ -10,6 +10,8 @@
 
 #include <hocket/unstable/call_site.h>
 
+#include <stdio.h>
+
 #define COPY_TEXT(field, text) strncpy(field, text, sizeof(field) - 1)
 #define HAS_TEXT(field, text) (strncmp(field, text, sizeof(field) - 1) == 0)
 
@@ -88,8 +90,12 @@ const hk_flight_site *hk_tool_flight_site(const hk_flight *f, const hk_flight_ca
 static void append_line(hki_writer *out, uint32_t rank, const hk_flight_site *site)
 {
     if (!site || !*site->line) return;
-    hki_append(out, ". Rank %u %s%s%s%s at %s", rank, *site->function ? "called " : "made its call",
-               site->function, *site->data ? " with " : "", site->data, site->line);
+    char raw[HKI_TEXT], text[HKI_TEXT];
+    snprintf(raw, sizeof raw, ". Rank %u %s%s%s%s at %s", rank,
+             *site->function ? "called " : "made its call", site->function,
+             *site->data ? " with " : "", site->data, site->line);
+    hki_escape(text, sizeof text, raw);
+    hki_append(out, "%s", text);
 }
 
 /* Names this rank, and the two that stand for the differing calls. */

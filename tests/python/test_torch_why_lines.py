@@ -5,6 +5,7 @@ import json
 import os
 import re
 import signal
+import subprocess
 import sys
 
 import job
@@ -42,6 +43,24 @@ def differing(rank, ranks, place, backend, name):
 @both_backends
 def test_a_mismatch_in_a_subgroup(tmp_path, name, backend):
     run_on_backend(3, tmp_path, differing, backend, name)
+
+
+def other_tensors(rank, ranks, place, backend):
+    os.environ["HOCKET_FLIGHT_RECORDER"] = os.path.dirname(place)
+    start(rank, ranks, place, "gloo", backend)
+    x = torch.ones(3, 1 + (rank == 1), 1 + (rank == 2))
+    with pytest.raises(hocket.Mismatch):
+        dist.all_to_all_single(x.clone(), x)
+    file_barrier(rank, range(ranks), place + ".ended")
+
+
+def test_each_row_has_the_tensor_of_its_rank(tmp_path):
+    run_on_backend(3, tmp_path, other_tensors, "native")
+    command = [hocket_command(), "why"]
+    variables = {**os.environ, "HOCKET_FLIGHT_RECORDER": str(tmp_path)}
+    text = subprocess.run(command, env=variables, capture_output=True, text=True).stdout
+    rows = re.findall(r"^ +(\d) .*all_to_all.*(f32\[.*\])", text, re.M)
+    assert rows == [("0", "f32[3, 1, 1]"), ("1", "f32[3, 2, 1]"), ("2", "f32[3, 1, 2]")], text
 
 
 PROGRAM = """import os, resource, sys, time, torch, torch.distributed as dist

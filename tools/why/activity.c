@@ -20,6 +20,10 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
     /* A rank without data in a vector variant does not know where the others' buffers are. */
     hk_flight_signature anywhere = *a;
     anywhere.codec = (uint8_t)((a->codec & ~HK_FLIGHT_ON_GPU) | (b->codec & HK_FLIGHT_ON_GPU));
+    if (HK_FLIGHT_IS_PAIRWISE(a)) { /* nor their type */
+        anywhere.dtype = b->dtype;
+        anywhere.tag = b->tag;
+    }
     return memcmp(&anywhere, b, sizeof *b) == 0;
 }
 

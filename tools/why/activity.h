@@ -70,9 +70,10 @@ bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
 /* Returns the name from hk_tool_name_group, or NULL. */
 const char *flight_group_name(const flight_job *, uint32_t comm);
 const char *flight_creation_name(const hk_flight_signature *);
-/* Describes a call, and its communicator unless that is the job's. Returns `out`. */
-const char *flight_call_text(const flight_job *, uint32_t comm, const hk_flight_signature *,
-                             uint64_t seq, char out[HK_TOOL_TEXT]);
+/* Describes a call, and its communicator unless that is the job's. `caller` is the rank that has
+ * made it, or NULL if several have. Returns `out`. */
+const char *flight_call_text(const flight_job *, const flight_rank *caller, const hk_flight_call *,
+                             char out[HK_TOOL_TEXT]);
 
 /* Returns whether it is a finished call of a start-up or a handshake, which lists omit. */
 bool flight_is_internal(const flight_rank *, const hk_flight_call *);

@@ -17,19 +17,34 @@ static const char *tag_name(const flight_job *job, int32_t tag)
     return NULL;
 }
 
-/* Returns the site of any rank that has made this call. */
-static const hk_flight_site *any_site(const flight_job *job, uint32_t comm,
-                                      const hk_flight_signature *call, uint64_t seq)
+static const hk_flight_site *site_of(const flight_rank *r, const hk_flight_call *call)
 {
-    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
-        for (uint32_t i = r->record && r->record->context.nsites ? r->record->ncalls : 0;
-             i-- > 0;) {
-            const hk_flight_call *its = &r->record->calls[i];
-            if (its->comm == comm && (!seq || its->seq == seq) &&
-                flight_same_call(&its->signature, call))
-                return hk_tool_flight_site(r->record, its);
-        }
+    for (uint32_t i = r->record && r->record->context.nsites ? r->record->ncalls : 0; i-- > 0;) {
+        const hk_flight_call *its = &r->record->calls[i];
+        if (its->comm == call->comm && (!call->seq || its->seq == call->seq) &&
+            !memcmp(&its->signature, &call->signature, sizeof its->signature))
+            return hk_tool_flight_site(r->record, its);
+    }
     return NULL;
+}
+
+/* Returns the caller's site. Otherwise that of another rank stands in, with its data only if that
+ * is the same on all ranks which have made this call. */
+static hk_flight_site find_site(const flight_job *job, const flight_rank *caller,
+                                const hk_flight_call *call)
+{
+    const hk_flight_site *own = caller ? site_of(caller, call) : NULL;
+    if (own) return *own;
+    hk_flight_site common = {0};
+    bool is_found = false;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
+        const hk_flight_site *site = site_of(r, call);
+        if (!site) continue;
+        if (!is_found) common = *site;
+        is_found = true;
+        if (caller || strcmp(site->data, common.data) != 0) *common.data = 0;
+    }
+    return common;
 }
 
 const char *flight_group_name(const flight_job *job, uint32_t comm)
@@ -60,9 +75,11 @@ const char *flight_creation_name(const hk_flight_signature *call)
     return call->algorithm == HK_FLIGHT_NEW_GROUP ? "new_group" : "the creation of a group";
 }
 
-const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flight_signature *call,
-                             uint64_t seq, char out[HK_TOOL_TEXT])
+const char *flight_call_text(const flight_job *job, const flight_rank *caller,
+                             const hk_flight_call *made, char out[HK_TOOL_TEXT])
 {
+    const hk_flight_signature *call = &made->signature;
+    const uint32_t comm = made->comm;
     if (flight_is_creation(call)) {
         snprintf(out, HK_TOOL_TEXT, "%s", flight_creation_name(call));
         return out;
@@ -71,7 +88,8 @@ const char *flight_call_text(const flight_job *job, uint32_t comm, const hk_flig
     const char *group = flight_group_name(job, comm), *name = tag_name(job, call->tag);
     hk_flight_signature shown = *call;
     const bool has_job_ranks = group && use_job_rank(job, comm, &shown);
-    hk_tool_flight_site_text(&shown, seq, any_site(job, comm, call, seq), out);
+    const hk_flight_site site = find_site(job, caller, made);
+    hk_tool_flight_site_text(&shown, made->seq, &site, out);
     if (call->tag < MONITORED_TAGS) name = "monitored_barrier";
     if (name) snprintf(out, HK_TOOL_TEXT, "%s", name);
     const size_t n = strlen(out);

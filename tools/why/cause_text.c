@@ -194,10 +194,11 @@ size_t cause_say_ranks(char *text, const flight_job *job, const bool *selected, 
     return n;
 }
 
-static void say_call(const cause *c, char *text, const char *before, const hk_flight_call *call)
+static void say_call(const cause *c, char *text, const char *before, const flight_rank *caller,
+                     const hk_flight_call *call)
 {
     char name[HK_TOOL_TEXT] = "a call";
-    if (call->comm) flight_call_text(c->job, call->comm, &call->signature, call->seq, name);
+    if (call->comm) flight_call_text(c->job, caller, call, name);
     cause_say(text, "%s%s", before, name);
 }
 
@@ -215,7 +216,7 @@ static void say_cycle(const cause *c, char *text)
         across |= c->calls[k].comm != c->calls[0].comm;
     cause_say(text, "%s: rank %u", across ? " across communicators" : "", c->ranks[0]);
     for (int k = 0; k < c->number && k < CAUSE_HOPS; k++) {
-        say_call(c, text, k ? ", which waits in " : " waits in ", &c->calls[k]);
+        say_call(c, text, k ? ", which waits in " : " waits in ", NULL, &c->calls[k]);
         cause_say(text, " for rank %u", c->ranks[k + 1]);
     }
     if (c->number > CAUSE_HOPS) cause_say(text, ", and so on");
@@ -255,7 +256,7 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("host")) cause_say(text, "%s", subject(c)->host);
     if (IS("pid")) cause_say(text, "%d", subject(c)->pid);
     if (IS("rank")) cause_say(text, "%u", c->ranks[name[4] - '0']);
-    if (IS("call")) say_call(c, text, "", &c->calls[name[4] - '0']);
+    if (IS("call")) say_call(c, text, "", NULL, &c->calls[name[4] - '0']);
     if (IS("made")) expand(c, text, c->calls->comm ? "called $call0" : "made another call");
     if (IS("time")) cause_say(text, "%s", cause_duration((double)c->ns / 1e9, (char[24]){0}));
     if (IS("number")) cause_say(text, "%d", c->number);
@@ -270,7 +271,7 @@ static void say_fact(const cause *c, char *text, const char *name)
         cause_say(text, "%s", c->text + strlen("died"));
     else if (IS("reason") && *c->text)
         cause_say(text, ": it %s", c->text);
-    if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", last);
+    if (IS("last") && last) say_call(c, text, last->status ? " in " : " after ", subject(c), last);
     if (IS("place")) {
         const rank_place place = lines_place(c->job, subject(c));
         expand(c, text, "It <is|was> ");
@@ -382,7 +383,7 @@ static void say_side_wait(cause *c)
                       cause_duration((double)ns / 1e9, (char[24]){0}));
             const flight_rank *peer = cause_waits_for(c->job, r, wait);
             if (peer) cause_say(c->advice, " for rank %u", peer->rank);
-            say_call(c, c->advice, " in ", &wait->call);
+            say_call(c, c->advice, " in ", r, &wait->call);
             return cause_say(c->advice, ", which is normal if it listens for commands. ");
         }
 }
@@ -393,11 +394,14 @@ static void advise(cause *c, const flight_rank *r)
     char name[HK_TOOL_TEXT];
     if (call && !flight_is_internal(r, call))
         cause_say(c->advice, "The last call of rank %u was %s. ", r->rank,
-                  flight_call_text(c->job, call->comm, &call->signature, call->seq, name));
-    if (c->finding == FOUND_CYCLE && (call = c->expected))
+                  flight_call_text(c->job, r, call, name));
+    if (c->finding == FOUND_CYCLE && c->expected) {
+        const hk_flight_call next = {.comm = c->expected->comm,
+                                     .signature = c->expected->signature};
         cause_say(c->advice,
                   "Rank %u has left the order of its earlier calls, in which %s came next. ",
-                  c->ranks[0], flight_call_text(c->job, call->comm, &call->signature, 0, name));
+                  c->ranks[0], flight_call_text(c->job, NULL, &next, name));
+    }
     if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
         cause_say(c->advice, "It did so at %s. ", c->instead->line);
     if (c->finding == FOUND_TERMINATED) say_last_to_call(c);

@@ -38,7 +38,7 @@ view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
     view_row row = {.state = state_name(job, r, wait && wait->awaited),
                     .rates = flight_rank_rates(r),
                     .link_utilization = -1};
-    if (call) flight_call_text(job, call->comm, &call->signature, call->seq, row.call);
+    if (call) flight_call_text(job, r, call, row.call);
     const rank_place place = lines_place(job, r);
     row.line = place.line;
     row.activity = place.activity;
@@ -298,8 +298,8 @@ void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE 
         if (call->begin_ns && call->end_ns >= call->begin_ns)
             cause_duration((double)(call->end_ns - call->begin_ns) / 1e9, took);
         output_line(to, "  %-12s %7s  %s%s%s", status_text(call), took,
-                    flight_call_text(job, call->comm, &call->signature, call->seq, text),
-                    site && *site->line ? " at " : "", site ? site->line : "");
+                    flight_call_text(job, r, call, text), site && *site->line ? " at " : "",
+                    site ? site->line : "");
     }
 }
 

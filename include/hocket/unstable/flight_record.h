@@ -49,6 +49,8 @@ typedef struct hk_flight_signature {
     uint32_t algorithm;
     uint64_t reduction;
 } hk_flight_signature;
+/* Its type and tag need only agree between ranks that exchange elements. Since 0.10. */
+#define HK_FLIGHT_IS_PAIRWISE(signature) ((signature)->redop == 0xff && (signature)->reduction == 1)
 
 typedef struct hk_flight_call {
     uint64_t seq;   /* in its communicator; sends and receives count separately */

@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Iterator, Mapping
 
 from ... import _values
-from ..._errors import Error
+from ..._errors import Error, escaped
 from .._errors import Invalid
 from ._behavior import Behavior
 
@@ -72,7 +72,7 @@ def _interfaces(rank: int) -> dict[str, str]:
 def _encryption(rank: int) -> dict[str, str]:
     if (name := _values.getenv("GLOO_DEVICE_TRANSPORT") or "TCP") not in ("TCP", "TCP_TLS"):
         text = f"hocket ignores GLOO_DEVICE_TRANSPORT={name}: for encryption, set it to TCP_TLS"
-        warnings.warn(text, stacklevel=1)
+        warnings.warn(escaped(text), stacklevel=1)
     if not wants_tls() or is_private({}):
         return {}
     if given := _values.getenv(_SECURITY):

@@ -29,6 +29,7 @@ from torch.optim.optimizer import (
 )
 
 from ... import _errors, _values
+from ..._errors import escaped
 from ..._weak import WeakTable
 from .. import _patches
 from .._errors import BY_STATUS, Invalid
@@ -196,8 +197,8 @@ class _Check:
         if not self._has_warned:
             self._has_warned = True
             warnings.warn(
-                f"{self._describe(ranks, found)}. This may be temporary, since hocket has seen no "
-                "optimizer.step(): call hocket.torch.check_replicas(model) after an update",
+                f"{escaped(self._describe(ranks, found))}. This may be temporary, since hocket has "
+                "seen no optimizer.step(): call hocket.torch.check_replicas(model) after an update",
                 stacklevel=2,
             )
         return True

@@ -28,6 +28,7 @@ from types import ModuleType
 
 import torch
 
+from ..._errors import escaped
 from ..._library import library
 from ..._values import getenv
 from ._build_lock import BuildLock, report
@@ -67,6 +68,9 @@ BuildResults = dict[Path, int]
 
 class BuildError(Exception):
     """The native backend is unavailable. The message gives the cause and the remedy."""
+
+    def __str__(self) -> str:
+        return escaped(super().__str__())
 
 
 def _include_folder() -> Path:

@@ -14,13 +14,15 @@ import sys
 import time
 from pathlib import Path
 
+from ..._errors import escaped
+
 HEARTBEAT_TIMEOUT_SECONDS = 20.0
 
 
 def report(text: str) -> None:
     # One write, so that the output of other ranks cannot split the line.
     with contextlib.suppress(OSError):  # the descriptor may be closed
-        print(f"hocket: {text}\n", end="", file=sys.stderr, flush=True)
+        print(f"hocket: {escaped(text)}\n", end="", file=sys.stderr, flush=True)
 
 
 class BuildLock:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ... import _values
+from ..._errors import escaped
 from ..._handle import Handle
 from .._errors import Invalid, Unsupported
 from ..base import _startup, _tree
@@ -51,14 +52,14 @@ def _state(build: Callable[[], object] = lambda: None) -> str:
         _build.check_prerequisites()
         return "unbuilt"
     except _build.BuildError as error:
-        _failure = _build.explain(error)
+        _failure = escaped(_build.explain(error))
         return "unavailable"
 
 
 def _warn_once(text: str) -> None:
     global _warned
     if not _warned:
-        logging.getLogger("hocket").warning("hocket: %s", text)
+        logging.getLogger("hocket").warning("hocket: %s", escaped(text))
     _warned = True
 
 

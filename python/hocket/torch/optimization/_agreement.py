@@ -12,6 +12,7 @@ from typing import Any
 
 import torch.distributed as dist
 
+from ..._errors import escaped
 from ..._handle import Handle
 from ..base import _tree
 
@@ -32,7 +33,7 @@ def _warn(differences: dict[str, str], can_turn_off: bool) -> None:
     if text:
         logging.getLogger("hocket").warning(
             "hocket: %s. Give all ranks the same HOCKET_OPTIMIZE, optimize() calls and environment",
-            text,
+            escaped(text),
         )
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 import torch.distributed as dist
 
+from ..._errors import escaped
 from ..diagnosis import _divergence
 from ..diagnosis._checksums import INTERVAL_STEPS, Difference, Ranks, Values, part_of
 from ._replica import Replica
@@ -22,7 +23,8 @@ def _on_any_rank(condition: bool) -> bool:
 def _warn(when: str, found: Difference, outcome: str) -> None:
     warnings.warn(
         f"FaultTolerant: rank {dist.get_rank()}: {when}, ranks {found.ranks} differed from rank "
-        f"{found.root} in {found.names}. {outcome}. Make every rank apply the same changes",
+        f"{found.root} in {escaped(found.names)}. {outcome}. Make every rank apply the same "
+        "changes",
         stacklevel=2,
     )
 

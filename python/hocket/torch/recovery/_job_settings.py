@@ -11,6 +11,7 @@ import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from ..._errors import escaped
 from ..._handle import Request
 from ..base._messages import HYPERPARAMETERS, Messages
 from ..diagnosis._checksums import Ranks
@@ -96,7 +97,7 @@ class JobSettings:
         if texts:
             warnings.warn(
                 f"FaultTolerant: rank {dist.get_rank()} uses the job's settings instead of its "
-                f"own: {'; '.join(texts)}. {_REMEDY}",
+                f"own: {escaped('; '.join(texts))}. {_REMEDY}",
                 stacklevel=2,
             )
 
