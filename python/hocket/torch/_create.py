@@ -9,10 +9,12 @@ import torch.distributed as dist
 
 from .._errors import BootFailed
 from . import _patches
-from .backend import _gpu, _lifetime, _reconfigure
+from ._errors import Unsupported
+from .backend import _backend_types, _gpu, _lifetime, _reconfigure
 from .backend._connect import Connected, _parent, connect
 from .backend._group import Group, Joined
-from .backend.fallback import _python_group
+from .backend._registry import is_own
+from .backend.fallback import _guards, _python_group
 from .base import _startup
 from .base._behavior import HOCKET, Behavior
 from .diagnosis import _step_trace
@@ -50,9 +52,6 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
     if is_idle_nccl(devices.get("cuda", "")):
         devices["cuda"] = devices["cpu"]  # so "cpu:hocket,cuda:nccl" runs on any machine
     backends = set(devices.values())
-    if hasattr(found.get("pg"), "_set_default_backend") and not backends & {"nccl", "xccl"}:
-        # torch has chosen the type by name. For "gloo", DDP would cast ours to Gloo's class.
-        found["pg"]._set_default_backend(dist.ProcessGroup.BackendType.CUSTOM)
     # torch cannot reconfigure a group of several backends.
     if getattr(o, "enable_reconfigure", False) and len(backends) <= 1:
         _startup.end()
@@ -66,7 +65,10 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
                 joined, is_native = connect(o, pg_options, behavior)
     name = found.get("group_desc") or "undefined"
     joined[0].name_group(str(o.group_id) if name == "undefined" else name, o.global_ranks_in_group)
-    backend = new_backend(o, joined, is_native, behavior, len(backends) > 1)
+    others = {device: name for device, name in devices.items() if not is_own(name)}
+    backend = new_backend(o, joined, is_native, behavior, others)
+    if "pg" in found and not isinstance(backend, _python_group.ProcessGroup):
+        _backend_types.assign(found["pg"], backends)
     if isinstance(backend, Group):
         backend._pg_options = pg_options
     if is_native and "pg" in found:
@@ -74,7 +76,10 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
     return backend
 
 
-def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_mixed: bool) -> Any:
+def new_backend(
+    o: Any, joined: Joined, is_native: bool, behavior: Behavior, others: dict[str, str]
+) -> Any:
+    """``others`` has the group's backends that are not hocket's, by device."""
     _step_trace.install()
     optimize_by_variable()  # the program may have set it after importing torch
     compress_by_variable()
@@ -82,10 +87,21 @@ def new_backend(o: Any, joined: Joined, is_native: bool, behavior: Behavior, is_
         from .backend._native import NativeBackend
 
         return NativeBackend(o, joined, behavior)
-    if is_mixed and _python_group._Beside is not None:
+    if others and _python_group._Beside is not None:
         return _python_group._Beside(o, joined, behavior)
-    if is_mixed and behavior.falls_back_to_gloo and _gpu.has_gpu():
-        # This torch would let the Python backend serve the GPU too, so Gloo has to stay.
+    # In this torch the Python backend becomes the whole group, and gets every device's tensors.
+    plugins = _backend_types.other_plugins(others.values())
+    if behavior.falls_back_to_gloo and (plugins or any(map(_may_exist, others))):
         joined[0].destroy(0.0)
         return dist.ProcessGroupGloo(o.store, o.group_rank, o.group_size, o.timeout)
+    if plugins or others.keys() - {"cuda"}:
+        joined[0].destroy(0.0)
+        raise Unsupported(
+            f"rank {o.group_rank}: before PyTorch 2.14, hocket's Python backend cannot share a "
+            f"group with {others}: give each its own group, or {_guards.USE_NATIVE}"
+        )
     return _python_group.ProcessGroup(o, joined, behavior)
+
+
+def _may_exist(device: str) -> bool:
+    return device != "cuda" or _gpu.has_gpu()

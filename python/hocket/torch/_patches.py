@@ -83,7 +83,8 @@ PATCHES = {
     ),
     "backend_type": Patch(
         _of_groups("_register_backend", "_set_default_backend"),
-        "DDP casts a backend that was registered as GLOO to Gloo's class.",
+        "DDP casts a backend that was registered as GLOO to Gloo's class, and a group keeps only "
+        "one of those that are CUSTOM.",
     ),
     "ddp_logging_data": Patch(
         (f"{_DDP}._get_ddp_logging_data",),

@@ -14,17 +14,16 @@ from typing import Any
 import torch.distributed as dist
 
 from .. import _patches
+from . import _backend_types
 from ._group import Group, backend_of
-from ._lifetime import sweep_after
 
-_GLOO = dist.ProcessGroup.BackendType.GLOO
-_CUSTOM = dist.ProcessGroup.BackendType.CUSTOM
+_OWN_TYPES = ("custom", "undefined")
 _type_name = dist.ProcessGroup._get_backend_name
 
 
 def _overridden(original: Callable[[Any], Any], name: str) -> Callable[[Any], Any]:
     def method(group: Any) -> Any:
-        backend = backend_of(group) if _type_name(group) == "custom" else None
+        backend = backend_of(group) if _type_name(group) in _OWN_TYPES else None
         return original(group) if backend is None else getattr(backend, name)()
 
     return method
@@ -48,7 +47,7 @@ class _Added:
 def _ddp_logging_data(original: Callable[[Any], Any], _name: str) -> Callable[[Any], Any]:
     def _get_ddp_logging_data(model: Any) -> Any:
         data = original(model)
-        if data.get("backend_name") == "custom":
+        if data.get("backend_name") in _OWN_TYPES:
             data["backend_name"] = model.process_group._get_backend_name()
         return data
 
@@ -63,27 +62,11 @@ def _split_source(original: Callable[[Any], Any], _name: str) -> Callable[[Any],
     return _get_split_source
 
 
-def _never_of_type_gloo(original: Callable[..., None], name: str) -> Callable[..., None]:
-    def _set_default_backend(group: Any, backend_type: Any) -> None:
-        is_hocket = backend_type == _GLOO and backend_of(group) is not None
-        original(group, _CUSTOM if is_hocket else backend_type)
-
-    def _register_backend(group: Any, device: Any, backend_type: Any, backend: Any = None) -> None:
-        is_hocket = backend_type == _GLOO and isinstance(backend, Group)
-        original(group, device, _CUSTOM if is_hocket else backend_type, backend)
-        if isinstance(backend, Group) and backend.is_native:
-            sweep_after(group)
-        if is_hocket and _type_name(group) == "gloo":
-            group._set_default_backend(_CUSTOM)
-
-    return _register_backend if name == "_register_backend" else _set_default_backend
-
-
 def install() -> None:
     """Call it once, with the first native backend."""
     _patches.apply("group_name", lambda original, _: _overridden(original, "name"))
     _patches.apply("sequence_number", _overridden)
-    _patches.apply("backend_type", _never_of_type_gloo)
+    _backend_types.install()
     _patches.apply("ddp_logging_data", _ddp_logging_data)
     _patches.apply("split_source", _split_source)
     for name in _patches.ADDED_TO_GROUPS:

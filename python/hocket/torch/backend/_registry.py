@@ -24,6 +24,11 @@ class _Plugins(dict[str, Any]):
         return {name: None for name in self if name not in _registered}.keys()
 
 
+def is_own(name: str) -> bool:
+    """Returns whether a backend of this name is hocket's."""
+    return name.upper() in _registered
+
+
 def is_cuda_build() -> bool:
     """Returns whether torch's "cuda" devices are NVIDIA's. ROCm has the same device type."""
     return torch.version.cuda is not None

@@ -156,4 +156,8 @@ class _Config(_c10d.BackendConfig):  # type: ignore[misc]
         # Gloo keeps the GPUs that hocket cannot serve. Without any, no Gloo group is created.
         if not self.serves_cuda and _gpu.has_gpu():
             return {**backends, "cpu": _STAND_IN}
-        return {d: _STAND_IN if b == "gloo" or is_idle_nccl(b) else b for d, b in backends.items()}
+        served = {"cuda", *dist.Backend.backend_capability["hocket"]}
+        return {
+            d: _STAND_IN if d in served and (b == "gloo" or is_idle_nccl(b)) else b
+            for d, b in backends.items()
+        }

@@ -16,6 +16,7 @@ from .. import _create, _patches
 from .._errors import Invalid
 from ..backend import _connect, _gpu
 from ..backend._group import Options, process_group_of
+from ..backend._registry import is_cuda_build
 from ..base._behavior import GLOO, HOCKET, Behavior
 from ..optimization import _switch
 
@@ -31,7 +32,7 @@ def _new_backend(description: Any, options: Options | None, behavior: Behavior) 
         joined[0].destroy(0.0)
         return None
     description.group_id = joined[1]
-    backend = _create.new_backend(description, joined, is_native, behavior, is_mixed=False)
+    backend = _create.new_backend(description, joined, is_native, behavior, others={})
     backend._pg_options = options
     backend.release()
     return backend
@@ -82,6 +83,14 @@ def _in_place_of_gloo(
     return backend or _warn_once("hocket's native backend is not in use")
 
 
+def _why_gloo_keeps_gpus(is_cpu_only: bool) -> str | None:
+    if is_cpu_only:
+        return "HOCKET_REPLACE=gloo:cpu"
+    if not _gpu.IS_SUPPORTED:
+        return "PyTorch before 2.13"
+    return None if is_cuda_build() else "hocket on ROCm"
+
+
 def replace_gloo_constructor(
     is_wanted: Callable[[], bool], is_cpu_only: Callable[[], bool]
 ) -> None:
@@ -96,8 +105,7 @@ def replace_gloo_constructor(
             if cls is not dist.ProcessGroupGloo:
                 _warn_once(f"{cls.__name__} is a subclass of it")
                 return original(cls)
-            if (is_cpu_only() or not _gpu.IS_SUPPORTED) and _gpu.is_gpu_build():
-                cause = "HOCKET_REPLACE=gloo:cpu" if is_cpu_only() else "PyTorch before 2.13"
+            if _gpu.is_gpu_build() and (cause := _why_gloo_keeps_gpus(is_cpu_only())):
                 _warn_once(f"it may get CUDA tensors, which {cause} leaves to Gloo")
                 return original(cls)
             # Python calls __init__ only on an object of the class itself.
