@@ -21,6 +21,8 @@ from . import _errors, _threads
 WAIT_EXPIRED = _errors.WaitExpired.status
 FROM_START = 1  # hk_timeout_from
 SYNC_ROOTED, NO_SELF_SENDS = 1, 2  # of hk_comm_set_flags
+OWN_EVENTS, PAIRWISE_TYPES, ORIGINS = 0x10000, 0x20000, 0x40000  # unstable/flags.h
+ORIGIN_SHIFT = 20
 
 
 class Config(ctypes.Structure):
@@ -220,6 +222,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_test": (_I, [_P, _P]),
     "hk_wait_for": (_I, [_P, c_uint64]),
     "hk_request_event": (_I, [_P, _P]),
+    "hk_event_create": (_I, [_P]),
+    "hk_event_record": (_I, [_P]),
     "hk_event_wait": (_I, [_P, c_uint64]),
     "hk_event_destroy": (None, [_P]),
 }

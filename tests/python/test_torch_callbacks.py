@@ -48,6 +48,49 @@ def test_any_common_order_works(tmp_path, backend):
     assert run(2, tmp_path, in_order, "gloo", backend, ("pba", "pba")) == [None, None]
 
 
+def one_call_each(rank, ranks, place, name, backend, keys):
+    """Each rank makes only the first of two swapped calls, so no later one can tell."""
+    start(rank, ranks, place, name, backend)
+    for count in 4, 300_000:
+        group, x = dist.new_group(), torch.ones(count)
+
+        def issue(_=None, group=group, x=x):
+            with pytest.raises(RuntimeError, match="differ in tag.*callback"):
+                dist.all_reduce(x, group=group)
+
+        triggers = {key: torch.futures.Future() for key in "ab"}
+        results = {key: trigger.then(issue) for key, trigger in triggers.items()}
+        if keys[rank] == "p":
+            issue()
+        else:
+            triggers[keys[rank]].set_result(None)
+            results[keys[rank]].wait()
+
+
+@both_backends
+@pytest.mark.parametrize("name, keys", [("gloo", "ap"), ("hocket", "aab")])
+def test_neither_of_two_swapped_calls_returns(tmp_path, name, backend, keys):
+    run(len(keys), tmp_path, one_call_each, name, backend, keys)
+
+
+def with_idle_callback(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
+    idle = torch.futures.Future()
+    if rank == 1:
+        idle.then(print)
+    for count in 1, 1000, 3_000_000:
+        x, y = torch.ones(ranks * count), torch.zeros(ranks * count)
+        dist.all_reduce(x)
+        dist.all_to_all_single(y, x)
+        dist.broadcast(y, 1)
+        assert (y == ranks).all()
+
+
+@both_backends
+def test_callbacks_without_collectives_may_differ_between_ranks(tmp_path, backend):
+    run(3, tmp_path, with_idle_callback, backend)
+
+
 def on_one_rank_only(rank, ranks, place, backend):
     start(rank, ranks, place, "gloo", backend)
     x = torch.ones(4)

@@ -200,6 +200,15 @@ def overlapping(rank, ranks, t):
     t.check([x], [torch.cat([values(r).chunk(ranks)[rank] for r in range(ranks)])])
 
 
+def in_order(rank, ranks, t):
+    (x,), outputs = t.late(values(rank)), t.late(*blank(*[6] * ranks))
+    works = [dist.all_reduce(x, async_op=True) for _ in range(2)]
+    works.append(dist.all_gather(outputs, x, async_op=True))
+    for work in reversed(works):
+        work.wait()
+    t.check(outputs, [ranks * total(ranks)] * ranks)
+
+
 def sparse(rank, ranks, t):
     rows = [torch.eye(ranks)[r].outer(values(r)) for r in range(ranks)]
     x = rows[rank].to_sparse(1).to(t.device)
@@ -246,7 +255,7 @@ def point_to_point(rank, ranks, t):
 def other_forms(rank, ranks, device):
     with torch.Stream(device):
         t, strided = Tensors(device), Tensors(device, strided=True)
-        for cases in coalesced, types, point_to_point, objects_and_barrier:
+        for cases in coalesced, types, point_to_point, objects_and_barrier, in_order:
             cases(rank, ranks, t)
             cases(rank, ranks, strided)
         for cases in functional_forms, overlapping, sparse:
@@ -348,7 +357,7 @@ def aborted(rank, ranks, device):
         dist.group.WORLD.abort()
         return
     future = dist.all_reduce(x, async_op=True).get_future()
-    dist.isend(x, 1)
+    dist.isend(t.allocate(values(rank)), 1)
     with pytest.raises(RuntimeError, match="abort"):
         future.wait()
     t.check([x], [values(rank)])

@@ -117,13 +117,13 @@ class NativeBackend(Group, extension.Backend):  # type: ignore[misc]
         # Its all_gather must really complete, also while this thread is coalescing.
         works, self._local.works = getattr(self._local, "works", None), None
         try:
-            finish = _sparse.start(self, tensors, options)
+            finish, inputs = _sparse.start(self, tensors, options)
         finally:
             self._local.works = works
         if works is not None or not options.asyncOp:
             finish()
             return self._join([], tensors)
-        work = self._defer(tensors)
+        work = self._defer(tensors, inputs)
 
         def resolve(error: BaseException | None) -> None:
             status = 0 if error is None else getattr(error, "status", Invalid.status)

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ..._library import NO_SELF_SENDS, SYNC_ROOTED
+from ..._library import NO_SELF_SENDS, ORIGINS, OWN_EVENTS, PAIRWISE_TYPES, SYNC_ROOTED
 
 
 class Behavior(NamedTuple):
@@ -19,7 +19,7 @@ class Behavior(NamedTuple):
     new_group_waits: bool = False  # for its other ranks
 
     # Operations
-    flags: int = 0  # of hk_comm_set_flags
+    flags: int = OWN_EVENTS | ORIGINS  # of hk_comm_set_flags
     short_messages: bool = False  # a receive takes fewer bytes than it has room for, of any dtype
     untyped_empty_tensors: bool = False  # a rank without data need not know the others' dtype
     optional_splits: bool = False  # only some ranks may give all_to_all_single split sizes
@@ -43,7 +43,7 @@ GLOO = Behavior(
     reads_gloo_variables=True,
     falls_back_to_gloo=True,
     new_group_waits=True,
-    flags=SYNC_ROOTED | NO_SELF_SENDS,
+    flags=HOCKET.flags | SYNC_ROOTED | NO_SELF_SENDS | PAIRWISE_TYPES,
     short_messages=True,
     untyped_empty_tensors=True,
     optional_splits=True,

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Orders coalesced calls and other operations on the same memory, as memory_access.hpp does.
+"""Finds the earlier operations that use the same memory as a call, as memory_access.hpp does.
 
 The library orders operations itself, but sees only the copy of a staged tensor.
 """
@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
 
 from torch import Tensor
 
-from ...._handle import Request
+from ...._handle import Handle, Request
 
 # The addresses where a tensor begins and ends. Unless it is contiguous, also the stride in bytes
 # and the highest index of each dimension. Plain tuples are much faster to create than named ones.
@@ -46,30 +47,37 @@ def _has_sum(terms: Sequence[tuple[int, int]], wanted: int, most: int) -> bool:
     return stride == 1 or any(_has_sum(terms[1:], wanted - i * stride, rest) for i in indices)
 
 
-class _Call(threading.local):
-    """The call that this thread prepares."""
+class Call:
+    """An operation that is being prepared, or several that a coalescing block has collected."""
 
-    earlier: Sequence[Request] = ()  # what it may have to wait for
-    accesses: list[Access]  # what later calls may have to wait for
-    is_coalesced = False
+    request: Request  # of collected ones, once they are issued
+    is_gated = False  # it starts only when its predecessors have finished
+    _knows_all = False
 
+    def __init__(self, handle: Handle, earlier: Sequence[Request | Call]) -> None:
+        """``earlier`` has at least the pending operations with staged accesses."""
+        self._handle, self._earlier = handle, earlier
+        self.accesses: list[Access] = []  # what later calls may have to follow
+        self.predecessors: list[Request | Call] = []
+        self.copies: list[Callable[[], Any]] = []  # of its inputs, if it is gated
 
-current = _Call()
+    def report(self, tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
+        """See Operation::order."""
+        if is_staged and not self._knows_all:
+            collected = (call for call in self._earlier if isinstance(call, Call))
+            self._earlier = [*self._handle._pending.copy().values(), *collected]
+            self._knows_all = True
+        for t in tensors if self._earlier or is_write or not is_staged else ():
+            extent = _extent(t)
+            if extent[0] != extent[1]:
+                self._follow_conflicts((extent, is_write, is_staged))
+                self.accesses.append((extent, is_write, is_staged))
 
-
-def begin(earlier: Sequence[Request], is_coalesced: bool = False) -> None:
-    current.earlier, current.accesses, current.is_coalesced = earlier, [], is_coalesced
-
-
-def report(tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
-    """Waits for the earlier operations that conflict with an access. Raises their errors."""
-    earlier, lasts = current.earlier, is_write or not is_staged  # a staged read ends with its call
-    for t in tensors if earlier or lasts else ():
-        first, end, _ = extent = _extent(t)
-        if first == end:
-            continue
-        for request in earlier:
-            for other, other_is_write, other_is_staged in request.accesses:
+    def _follow_conflicts(self, access: Access) -> None:
+        extent, is_write, is_staged = access
+        first, end, _ = extent
+        for earlier in reversed(self._earlier):
+            for other, other_is_write, other_is_staged in earlier.accesses:
                 if (
                     other[0] < end
                     and first < other[1]
@@ -77,9 +85,26 @@ def report(tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
                     and (is_staged or other_is_staged)
                     and _share_byte(extent, other)
                 ):
-                    request.wait()
-        if lasts:
-            current.accesses.append((extent, is_write, is_staged))
+                    self.predecessors.append(earlier)
+                    self.is_gated |= not (is_write and is_staged)
+                    if other_is_write and other == extent:
+                        return
+                    break
+
+    def lasting_accesses(self) -> list[Access]:
+        """A staged read ends with its call, unless that is gated."""
+        return [a for a in self.accesses if self.is_gated or a[1] or not a[2]]
+
+
+class _Thread(threading.local):
+    call: Call  # the one that it prepares
+
+
+current = _Thread()
+
+
+def report(tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
+    current.call.report(tensors, is_write, is_staged)
 
 
 def find_aliases(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> Iterator[int]:

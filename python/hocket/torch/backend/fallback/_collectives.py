@@ -30,11 +30,12 @@ from .. import _callbacks, _sparse
 from ... import _patches
 from .._background import BackgroundRequest
 from ...base._behavior import Behavior
-from ..._errors import Invalid
+from ..._errors import Invalid, Mismatch
 from .._group import coalescing_block
-from . import _accesses
+from . import _accesses, _predecessors
 from ._guards import Form, guarded, unsupported
 from ...base._messages import ANY_SOURCE
+from ._options import OptionsAddress, amended, tag_of_types
 from ._tensors import (
     MAX,
     NUMBERS,
@@ -85,29 +86,6 @@ def _counts_joined_ranks() -> bool:
     return not getattr(joinable, "_divide_by_initial_world_size", True)
 
 
-def _with_tag(options: int | None, tag: int, keep: list[Any]) -> int | None:
-    """Returns the address of hk_options that are like these, but have that tag."""
-    if not tag:
-        return options
-    tagged = Options(ctypes.sizeof(Options))
-    if options:
-        ctypes.memmove(ctypes.addressof(tagged), options, ctypes.sizeof(Options))
-    tagged.tag = tag
-    keep.append(tagged)
-    return ctypes.addressof(tagged)
-
-
-class _OptionsAddress(int):
-    """The address of an hk_options that lives as long as this number does."""
-
-    def __new__(cls, timeout_us: int, tag: int = 0) -> _OptionsAddress:
-        options = Options(ctypes.sizeof(Options), timeout_us)
-        options.tag = tag
-        address = super().__new__(cls, ctypes.addressof(options))
-        address.options = options
-        return address
-
-
 class Collectives:
     """The operations. ``_begin`` must have been called. May be used from several threads."""
 
@@ -121,12 +99,12 @@ class Collectives:
         self._order = _callbacks.IssueOrder(handle)
         self._rank, self._size = handle.rank, handle.ranks
         self._count = 0
-        self._limits: dict[int, _OptionsAddress] = {}
-        self._tags: dict[int, _OptionsAddress] = {}
+        self._limits: dict[int, OptionsAddress] = {}
+        self._tags: dict[int, OptionsAddress] = {}
         self._local = threading.local()
         self._collecting = 0  # threads between start_coalescing and end_coalescing
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
-        self._coalesced_calls: list[Request] = []  # some of those
+        self._staged_calls: list[Request] = []  # asynchronous operations with staged accesses
         self._in_flight_lock = _threads.Lock()
         hold = handle.lib.hold
         self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
@@ -138,7 +116,7 @@ class Collectives:
         if o is None:
             if len(self._limits) > 1000:
                 self._limits = {}
-            o = self._limits[us] = _OptionsAddress(us)
+            o = self._limits[us] = OptionsAddress(us)
         return o
 
     def _options(self, opts: Any) -> int | None:
@@ -166,6 +144,10 @@ class Collectives:
         """
         if options == -1:
             options = self._options(opts)
+        tag = self._tag_of_types((*result, *(inputs or ())))
+        if tag and function not in self._point_to_point:
+            keep = [keep]
+            options = amended(options, tag, keep)
         if not _profiled():
             return self._issue(opts, function, call, result, keep, post, options, source)
         name = name or function.__name__.removeprefix("hk_").removesuffix("_v")
@@ -183,18 +165,17 @@ class Collectives:
         options: int | None,
         source: Any,
     ) -> HocketWork:
+        if self._collecting or _accesses.current.call.predecessors:
+            w = self._together(opts, [((function, *call, options), keep, post)], result, [])
+            w._source = source
+            return w
         self._count += 1
-        collected = self._collected() if self._collecting else None
-        if collected is not None:
-            collected.append(((function, *call, options), storages(keep), post, result))
-            self._collect_accesses()
-            return work(None, result, source)
         is_async = getattr(opts, "asyncOp", True)
         if is_async or _callbacks.program_key:
             is_collective, kept = function not in self._point_to_point, [storages(keep)]
             with self._order.lock:
                 if is_collective:
-                    options = _with_tag(options, self._order.next_tag(), kept)
+                    options = amended(options, self._order.next_tag(), kept)
                 request = self._handle.submit(
                     function, *call, options=options, keep=kept, post=post
                 )
@@ -211,7 +192,10 @@ class Collectives:
     def _track(self, request: Request, result: LT, collective: bool) -> None:
         """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
         register_in_flight(request, result)
-        request.accesses = _accesses.current.accesses
+        request.accesses = _accesses.current.call.lasting_accesses()
+        if any(is_staged for _, _, is_staged in request.accesses):
+            with self._in_flight_lock:
+                self._staged_calls = [*self._staged_calls, request]
         if request.needs_post():
             finish_in_background(request)
         if collective:
@@ -220,21 +204,26 @@ class Collectives:
                 while self._in_flight and self._in_flight[0].done:
                     self._in_flight.popleft()
                 self._in_flight.append(request)
-                if _accesses.current.is_coalesced:
-                    self._coalesced_calls = [*self._coalesced_calls, request]
 
-    def _pending_coalesced_calls(self) -> list[Request]:
-        if self._coalesced_calls:
+    def _begin_call(self) -> None:
+        """Call it before taking any memory."""
+        earlier: list[Any] = self._staged_calls
+        if earlier:
             with self._in_flight_lock:
-                self._coalesced_calls = [call for call in self._coalesced_calls if not call.done]
-        return self._coalesced_calls
+                earlier = self._staged_calls = [r for r in self._staged_calls if not r.done]
+        if self._collecting and self._collected() is not None:
+            earlier = [*earlier, self._local.batch]
+        _accesses.current.call = _accesses.Call(self._handle, earlier)
 
-    def _begin_coalesced(
-        self, outs: LT, ins: LT, what: str, chunks: int = 1
-    ) -> tuple[LT, Post | None]:
-        """Returns what without_aliases() does. Call it before taking any memory."""
-        _accesses.begin(list(self._handle._pending.copy().values()), is_coalesced=True)
-        return without_aliases(outs, ins, what, chunks)
+    def _pending_writers(self, tensors: LT) -> list[Any]:
+        call = _accesses.Call(self._handle, ())
+        call.report(tensors, is_write=False, is_staged=True)
+        return call.predecessors
+
+    def _tag_of_types(self, tensors: Sequence[Tensor]) -> int:
+        if tag := tag_of_types(tensors, self._behavior.untyped_empty_tensors):
+            self._handle.error_suffixes.setdefault(Mismatch.status, ". Tags stand for float8 types")
+        return tag
 
     def _call(self, name: str) -> Callable[..., int]:
         return getattr(self._handle.lib.hold, name)
@@ -259,16 +248,14 @@ class Collectives:
     def _own_count_type(self, tensors: Sequence[Tensor], what: str) -> tuple[int, int]:
         """Checks the tensors of a collective in which ranks give their own counts.
 
-        In Gloo's place it moves bytes, because a rank without data need not know the others' type.
+        In Gloo's place, empty ones may have any type.
         """
-        if not self._behavior.untyped_empty_tensors:
-            alike(tensors, what)
-            return movable(tensors[0])
         for t in tensors:
             check(t, what)
-        filled = [t for t in tensors if t.numel()]
-        alike(filled, what)
-        return CODES["u8"], filled[0].element_size() if filled else 1
+        if self._behavior.untyped_empty_tensors:
+            tensors = [t for t in tensors if t.numel()] or tensors[:1]
+        alike(tensors, what)
+        return movable(tensors[0])
 
     def _by_blocks(self, name: str, counts: list[int], parts: int) -> tuple[Any, Any, Any]:
         """Returns the function, or its vector variant if the counts differ, its count arguments,
@@ -304,7 +291,7 @@ class Collectives:
             return self._allreduce_any(tensors, opts)
         at = t.data_ptr()
         is_async = getattr(opts, "asyncOp", True)
-        is_ordered = is_async or self._coalesced_calls or _callbacks.program_key
+        is_ordered = is_async or self._staged_calls or _callbacks.program_key
         if self._collecting or is_ordered or _profiled():
             _accesses.report(tensors, is_write=True, is_staged=False)
             if self._buckets is not None and is_async:
@@ -337,15 +324,18 @@ class Collectives:
                 raise unsupported(self._rank, "all_reduce", feature, remedy)
             return self.allreduce_coalesced(tensors, opts)
         if t.is_sparse:
-            finish = _sparse.start(self, tensors, opts)
+            finish, inputs = _sparse.start(self, tensors, opts)
             if not getattr(opts, "asyncOp", True):
                 finish()
                 return work(None, tensors)
             request = BackgroundRequest(self._handle, finish)
+            call = _accesses.current.call = _accesses.Call(self._handle, ())
+            call.is_gated = True  # it reads them later
+            call.report(inputs, is_write=False, is_staged=True)
             self._track(request, tensors, True)
             return work(request, tensors, behavior=self._behavior)
-        call, keep, post = self._reduced(t, opts, "all_reduce")
-        return self._go(opts, self._all_reduce, call, tensors, keep, post)
+        reduced, keep, post = self._reduced(t, opts, "all_reduce")
+        return self._go(opts, self._all_reduce, reduced, tensors, keep, post)
 
     def _reduced(self, t: Tensor, opts: Any, what: str) -> Prepared:
         check(t, what)
@@ -357,7 +347,7 @@ class Collectives:
     def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
         """Each in place, all at once."""
         opts = opts if opts is not None else _c10d.AllreduceCoalescedOptions()
-        targets, last = self._begin_coalesced(tensors, tensors, "all_reduce")
+        targets, last = without_aliases(tensors, tensors, "all_reduce")
         issued = [self._reduced(t, opts, "all_reduce") for t in targets]
         return self._coalesced("hk_all_reduce", issued, tensors, tensors, opts, last)
 
@@ -365,7 +355,10 @@ class Collectives:
         self, name: str, issued: list[Prepared], outs: LT, ins: LT, opts: Any, last: Post | None
     ) -> HocketWork:
         options, function = self._options(opts), self._call(name)
-        batch = [((function, *call, options), keep, post) for call, keep, post in issued]
+        batch = []
+        for (call, keep, post), t in zip(issued, ins):
+            tag, kept = self._tag_of_types([t]), [keep]
+            batch.append(((function, *call, amended(options, tag, kept)), kept, post))
         return self._together(opts, batch, outs, ins, name, last)
 
     def _together(
@@ -390,27 +383,48 @@ class Collectives:
 
         self._count += len(calls)
         collected = self._collected() if self._collecting else None
-        if collected is not None:
-            collected.extend((call, None, None, []) for call in calls[1:])
-            collected.append((calls[0], storages((keep, result)), after if some else None, result))
-            self._collect_accesses()
+        if collected is not None and not _accesses.current.call.predecessors:
+            collected.extend((call, None, None) for call in calls[1:])
+            collected.append((calls[0], storages((keep, result)), after if some else None))
+            self._local.batch.accesses += _accesses.current.call.lasting_accesses()
+            self._local.result += result
             return work(None, result)
+        if collected is not None:  # it may follow a collected one
+            self._issue_collected()
         with (
             event(f"{self._title}:{name.removeprefix('hk_')}", inputs)
             if name and _profiled()
             else nullcontext()
         ):
-            kept = [storages((keep, result))]
             is_collective = all(call[0] not in self._point_to_point for call in calls)
-            with self._order.lock:
-                if is_collective and (tag := self._order.next_tag()):
-                    calls = [(*call, _with_tag(options, tag, kept)) for *call, options in calls]
-                request = self._handle.submit_group(calls, keep=kept, post=after if some else None)
-            if not getattr(opts, "asyncOp", True):
+            kept = [storages((keep, result))]
+            request = self._submit_group(calls, kept, after if some else None, is_collective)
+            if not getattr(opts, "asyncOp", True) and collected is None:
                 request.wait()
             else:
                 self._track(request, result, is_collective)
+        if collected is not None:
+            self._local.requests.append(request)
+            self._local.result += result
+            return work(None, result)
         return work(request, result, None, None if is_collective else self, self._behavior)
+
+    def _submit_group(
+        self, calls: list[tuple[Any, ...]], kept: list[Any], post: Post | None, is_collective: bool
+    ) -> Request:
+        handle, prepared = self._handle, _accesses.current.call
+        gate = _predecessors.Gate(handle) if prepared.is_gated else None
+        with self._order.lock:
+            tag = self._order.next_tag() if is_collective else 0
+            calls = [(*call, amended(options, tag, kept, gate)) for *call, options in calls]
+            if not prepared.predecessors:
+                return handle.submit_group(calls, keep=kept, post=post)
+            try:
+                issued = handle.submit_group(calls, keep=kept)
+            except BaseException:  # those before a refused one are in flight
+                _predecessors.follow(handle, prepared, gate, None, None)
+                raise
+        return _predecessors.follow(handle, prepared, gate, issued, post)
 
     @guarded("reduce", tensors=Form.SINGLE)
     def reduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
@@ -491,7 +505,7 @@ class Collectives:
         what = name.removeprefix("hk_")
         if len(outs) != len(ins):
             raise Invalid(f"rank {self._rank}: {what}: {len(outs)} outputs for {len(ins)} inputs")
-        targets, last = self._begin_coalesced(outs, ins, what, chunks)
+        targets, last = without_aliases(outs, ins, what, chunks)
         issued = list(map(prepare, targets, ins))
         if len(issued) == 1:
             call, keep, post = issued[0]
@@ -549,7 +563,7 @@ class Collectives:
         self._own_size(t, into, "all_gather", "input", "output")
         counts = [o.numel() for o in into]
         code, parts = movable(t) if any(counts) else self._type(t)
-        at, held, post = spread(into, "all_gather")
+        at, held, post = spread(into, "all_gather", (t, into[self._rank]))
         size, before = t.element_size(), sum(counts[: self._rank])
         x = without_overlap(source(t), at, sum(counts) * size, at + before * size)
         function, blocks, array = self._by_blocks("hk_all_gather", counts, parts)
@@ -560,7 +574,7 @@ class Collectives:
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[r][i] becomes rank r's ins[i]."""
         flat = [of_rank[i] for of_rank in outs for i in range(len(ins))]
-        targets, last = self._begin_coalesced(flat, ins, "all_gather_coalesced")
+        targets, last = without_aliases(flat, ins, "all_gather_coalesced")
         issued: list[Prepared] = []
         for i, t in enumerate(ins):
             into = targets[i :: len(ins)]
@@ -623,7 +637,7 @@ class Collectives:
             into = outs[0]
             self._parts(into, "gather")
             self._own_size(t, into, "gather", "input", "output")
-            at, held, post = spread(into, "gather")
+            at, held, post = spread(into, "gather", (t, into[self._rank]))
             array, place = sizes([o.numel() for o in into], parts)
         return self._go(
             opts,
@@ -809,7 +823,7 @@ class Collectives:
                 self._tags = {}
             if not -1 << 31 <= tag < 1 << 31:  # ctypes would cut it off
                 raise Invalid(f"rank {self._rank}: tag {tag} does not fit into 32 bits")
-            o = self._tags[tag] = _OptionsAddress(0, tag)
+            o = self._tags[tag] = OptionsAddress(0, tag)
         return o
 
     # ---- Several operations as one
@@ -830,12 +844,27 @@ class Collectives:
             return None
         return collected
 
-    def _collect_accesses(self) -> None:
-        self._local.accesses += _accesses.current.accesses
-        self._local.is_coalesced |= _accesses.current.is_coalesced
+    def _issue_collected(self) -> None:
+        """Issues what this thread has collected so far, and begins the next batch."""
+        local, outer = self._local, getattr(_accesses.current, "call", None)
+        if local.collected:
+            calls, kept, posts = map(list, zip(*local.collected))
+            some = [post for post in posts if post]
+            is_collective = all(call[0] not in self._point_to_point for call in calls)
+
+            def after() -> None:
+                for post in some:
+                    post()
+
+            _accesses.current.call = batch = local.batch
+            batch.request = self._submit_group(calls, kept, after if some else None, is_collective)
+            self._track(batch.request, local.result, is_collective)
+            local.requests.append(batch.request)
+            _accesses.current.call = outer
+        local.collected, local.batch = [], _accesses.Call(self._handle, ())
 
     def _collect_no_more(self) -> None:
-        self._local.collected = self._local.block = None
+        self._local.collected = self._local.block = self._local.batch = None
         self._collecting -= 1
 
     def start_coalescing(self, device: Any = None) -> None:
@@ -843,20 +872,23 @@ class Collectives:
         if self._collected() is None:
             self._collecting += 1
         self._local.collected, self._local.block = [], coalescing_block()
-        self._local.accesses, self._local.is_coalesced = [], False
+        self._local.batch = _accesses.Call(self._handle, ())
+        self._local.requests, self._local.result = [], []
 
     def end_coalescing(self, device: Any = None) -> HocketWork:
         """Issues what was collected, together; the Work stands for all."""
-        collected = self._collected()
-        if collected is None:
+        if self._collected() is None:
             raise Invalid(f"rank {self._rank}: end_coalescing without start_coalescing")
-        self._collect_no_more()
-        if not collected:  # as when torch aborts the group
+        try:
+            self._issue_collected()
+        finally:
+            self._collect_no_more()
+        requests, result = self._local.requests, self._local.result
+        self._local.requests = self._local.result = None
+        if not requests:  # as when torch aborts the group
             return work(None, [])
-        result = [t for *_, tensors in collected for t in tensors]
-        _accesses.begin((), self._local.is_coalesced)
-        _accesses.current.accesses += self._local.accesses
-        return self._together(None, [entry[:3] for entry in collected], result, [])
+        group = None if all(request.is_collective for request in requests) else self
+        return work(_predecessors.join(self._handle, requests), result, None, group, self._behavior)
 
     # ---- Methods that would crash in torch's base class, which has no store and no backends
 

@@ -18,7 +18,6 @@ from torch import Tensor
 
 from ... import _compile
 from ..._errors import Invalid, Unsupported
-from . import _accesses
 
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 USE_NATIVE = (
@@ -76,7 +75,7 @@ def guarded(what: str, **forms: Form) -> Callable[[_Method], _Method]:
                     values[i] = _argument(rank, what, name, form, values[i])
                 elif parameters[i] in kwargs:
                     kwargs[parameters[i]] = _argument(rank, what, name, form, kwargs[parameters[i]])
-            _accesses.begin(group._pending_coalesced_calls())
+            group._begin_call()
             return method(group, *values, **kwargs)
 
         return cast(_Method, call)

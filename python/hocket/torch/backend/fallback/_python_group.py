@@ -83,7 +83,7 @@ class PythonGroup(Group, Collectives):
         name = "hk_reduce_scatter" if whole.numel() > result.numel() else "hk_all_reduce"
         code, _, op = self._reduction(opts, result, name, result.numel())
         batch = []
-        _accesses.begin(self._pending_coalesced_calls())
+        self._begin_call()
         for out, in_, wire, algorithm, residual, targets in parts:
             check(out, name.removeprefix("hk_"))
             _accesses.report([in_], is_write=False, is_staged=False)

@@ -8,17 +8,17 @@ back after: the ``post`` of an operation.
 from __future__ import annotations
 
 import ctypes
+import functools
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import torch
 from torch import Tensor
 
-from .... import _threads
 from ...._library import library
 from ...._tables import BOOLEAN_OPS, CODES, SIZES, Op
 from ..._errors import BY_STATUS, Invalid, Unsupported
-from ._accesses import find_aliases, report
+from ._accesses import current, find_aliases, report
 from ._guards import USE_NATIVE
 
 Post = Callable[[], None]
@@ -114,51 +114,56 @@ def reduction(reduce_op: Any, t: Tensor, what: str) -> tuple[int, int, int]:
     return code, parts, OPS[op]
 
 
-_premuls: dict[float, int] = {}
-_premuls_lock = _threads.Lock()
-_PREMULS = 1024  # kept for good: a training loop uses one or two factors
+class _PremulSum(int):
+    """The library's handle for a sum times a factor. A call needs it only until it is issued."""
+
+    def __del__(self, free: Callable[[], Any] = library) -> None:
+        free().hold.hk_op_free(self)
+
+
+@functools.lru_cache(maxsize=8)  # lets the library find its plans again
+def _premul_sum(factor: str) -> _PremulSum:
+    slot = ctypes.c_size_t()
+    if status := library().hold.hk_op_premul_sum(float.fromhex(factor), ctypes.addressof(slot)):
+        raise BY_STATUS[status](library().last_error())
+    return _PremulSum(slot.value)
 
 
 def _premul(reduce_op: Any) -> int:
-    """The library's handle for a sum times that factor, made once."""
     factor = getattr(reduce_op, "factor", None)
     if factor is None:
         factor = reduce_op.__getstate__()[1]
-    factor = float(factor.item() if isinstance(factor, Tensor) else factor)
-    with _premuls_lock:
-        made = _premuls.get(factor)
-        if made is None:
-            if len(_premuls) >= _PREMULS:
-                raise Unsupported(
-                    f"PREMUL_SUM: more than {_PREMULS} different factors; "
-                    "multiply the tensor instead"
-                )
-            slot = ctypes.c_size_t()
-            status = library().hold.hk_op_premul_sum(factor, ctypes.addressof(slot))
-            if status:
-                raise BY_STATUS[status](library().last_error())
-            made = _premuls[factor] = slot.value
-    return made
+    return _premul_sum(float(factor.item() if isinstance(factor, Tensor) else factor).hex())
 
 
 def _in_order(t: Tensor) -> bool:
-    return t.is_contiguous() and not t.is_conj() and not t.is_neg()
+    is_aligned = not t.data_ptr() % t.element_size()
+    return t.is_contiguous() and is_aligned and not t.is_conj() and not t.is_neg()
+
+
+def _copy(t: Tensor) -> Tensor:
+    """Returns a contiguous copy. In a gated call it gets its values later."""
+    report([t], is_write=False, is_staged=True)
+    fresh = torch.empty_like(t := t.detach(), memory_format=torch.contiguous_format)
+    if current.call.is_gated:
+        current.call.copies.append(lambda: fresh.copy_(t))
+    else:
+        fresh.copy_(t)
+    return fresh
 
 
 def source(t: Tensor) -> Tensor:
     """``t`` or a contiguous copy: memory to be read."""
-    is_staged = not _in_order(t)
-    report([t], is_write=False, is_staged=is_staged)
-    return t.detach().resolve_conj().resolve_neg().contiguous() if is_staged else t
+    if not _in_order(t):
+        return _copy(t)
+    report([t], is_write=False, is_staged=False)
+    return t
 
 
 def without_overlap(x: Tensor, recv: int, recv_bytes: int, in_place: int) -> Tensor:
     """Returns a source, or a copy if it overlaps ``recv`` other than by being at ``in_place``."""
     send = x.data_ptr()
-    if send == in_place or not recv - x.nbytes < send < recv + recv_bytes:
-        return x
-    report([x], is_write=False, is_staged=True)
-    return x.detach().clone()
+    return x if send == in_place or not recv - x.nbytes < send < recv + recv_bytes else _copy(x)
 
 
 def without_aliases(
@@ -172,9 +177,7 @@ def without_aliases(
         t = outputs[i]
         writable(t, what)
         report([t], is_write=True, is_staged=True)
-        targets[i] = torch.empty(t.shape, dtype=t.dtype)
-        if inputs is outputs:
-            targets[i].copy_(t.detach())
+        targets[i] = _copy(t) if inputs is outputs else torch.empty(t.shape, dtype=t.dtype)
         pairs.append((t, targets[i]))
 
     def back() -> None:
@@ -209,11 +212,7 @@ def target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post | None]:
     if not is_staged:
         return t, None
     writable(t, what)
-    fresh = (
-        t.detach().contiguous().resolve_conj().resolve_neg()
-        if filled
-        else torch.empty(t.shape, dtype=t.dtype)
-    )
+    fresh = _copy(t) if filled else torch.empty(t.shape, dtype=t.dtype)
 
     def back() -> None:
         with torch.no_grad():
@@ -250,24 +249,45 @@ def alike(tensors: Sequence[Tensor], what: str) -> None:
             raise Invalid(f"{what}: tensors of one call are of {tensors[0].dtype} and {t.dtype}")
 
 
+def _filled(tensors: Sequence[Tensor]) -> Sequence[Tensor]:
+    """Leaves out the empty ones, which may be of any type, unless all are."""
+    return tuple(t for t in tensors if t.numel()) or tuple(tensors)
+
+
 def joined(tensors: Sequence[Tensor]) -> tuple[int, Any]:
     """Address of the elements of all, one after another, to be read; and what keeps them."""
+    tensors = _filled(tensors)
     is_staged = not _adjacent(tensors)
     report(tensors, is_write=False, is_staged=is_staged)
     if not is_staged:
         return tensors[0].data_ptr(), tensors
-    with torch.no_grad():
-        flat = torch.cat([t.detach().reshape(-1) for t in tensors]).resolve_conj().resolve_neg()
+    views = [t.detach() for t in tensors]
+    flat = views[0].new_empty(sum(t.numel() for t in views))
+
+    def pack() -> None:
+        for t, part in zip(views, flat.split([t.numel() for t in views])):
+            part.view(t.shape).copy_(t)
+
+    if current.call.is_gated:
+        current.call.copies.append(pack)
+    else:
+        pack()
     return flat.data_ptr(), flat
 
 
-def spread(tensors: Sequence[Tensor], what: str) -> tuple[int, Any, Post | None]:
+def spread(
+    tensors: Sequence[Tensor], what: str, own: tuple[Tensor, Tensor] | None = None
+) -> tuple[int, Any, Post | None]:
     """Address of room for the elements of all, one after another; what keeps it; and what brings
     them to their places. Raises Invalid.
+
+    ``own`` has a gather's input and this rank's output. If they are one tensor, it is only read.
     """
-    tensors = tuple(tensors)  # the program may reuse its list before the operation ends
+    tensors = _filled(tensors)  # a copy: the program may reuse its list before the operation ends
+    is_in_place = own and own[0] is own[1] and sum(t is own[0] for t in tensors) == 1
+    unchanged = own[0] if own and is_in_place else None
     is_staged = not _adjacent(tensors)
-    report(tensors, is_write=True, is_staged=is_staged)
+    report([t for t in tensors if t is not unchanged], is_write=True, is_staged=is_staged)
     if not is_staged:
         return tensors[0].data_ptr(), tensors, None
     for t in tensors:
@@ -277,7 +297,8 @@ def spread(tensors: Sequence[Tensor], what: str) -> tuple[int, Any, Post | None]
     def back() -> None:
         with torch.no_grad():
             for t, part in zip(tensors, flat.split([t.numel() for t in tensors])):
-                t.detach().copy_(part.view(t.shape))
+                if t is not unchanged:
+                    t.detach().copy_(part.view(t.shape))
 
     return flat.data_ptr(), (flat, tensors), back
 

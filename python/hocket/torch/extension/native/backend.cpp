@@ -96,13 +96,27 @@ BaseWorkPtr Backend::join(std::vector<WorkPtr> works, Tensors outputs)
     return work;
 }
 
-WorkPtr Backend::defer(Tensors outputs)
+WorkPtr Backend::defer(Tensors outputs, const Tensors &inputs)
 {
     const std::shared_ptr<Communicator> &current = communicator();
     const Communicator::Use use(*current);
     auto work = c10::make_intrusive<Work>(current, c10d::OpType::ALLREDUCE, std::move(outputs));
+    for (const at::Tensor &input : inputs)
+        if (input.numel()) work->accesses.add({input, Access::staged_read});
     work->start_deferred();
     return work;
+}
+
+std::vector<WorkPtr> Backend::pending_writers(const Tensors &tensors)
+{
+    communicator()->check_process();
+    std::vector<WorkPtr> works = communicator()->pending();
+    std::erase_if(works, [&](const WorkPtr &work) {
+        return std::ranges::none_of(tensors, [&](const at::Tensor &tensor) {
+            return tensor.numel() && work->accesses.find_conflict({tensor, Access::staged_read});
+        });
+    });
+    return works;
 }
 
 // As in Gloo, it completes the collectives that were issued before it.

@@ -44,8 +44,11 @@ class Backend : public c10d::Backend {
 
     // Returns a Work that is complete when all of these are.
     BaseWorkPtr join(std::vector<WorkPtr>, Tensors outputs);
-    // Returns the Work of a collective that Python runs, and ends with Work::resolve().
-    WorkPtr defer(Tensors outputs);
+    // Returns the Work of a collective that Python runs, and ends with Work::resolve(). Until then
+    // it may read the dense `inputs`.
+    WorkPtr defer(Tensors outputs, const Tensors &inputs);
+    // Returns the pending operations that write to any of these dense tensors.
+    std::vector<WorkPtr> pending_writers(const Tensors &);
     std::chrono::milliseconds timeout() const;
 
     // Never "gloo": DDP would cast this object to ProcessGroupGloo.

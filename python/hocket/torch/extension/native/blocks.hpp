@@ -72,7 +72,12 @@ struct Transfer {
     static Transfer to_whole(Operation &op, at::TensorList block, size_t block_bytes,
                              at::TensorList whole, size_t whole_bytes, size_t offset)
     {
-        char *recv = static_cast<char *>(op.buffers().output(op, whole));
+        // In place, a gather only reads this rank's tensor of a list.
+        const auto is_block = [&](const at::Tensor &tensor) { return tensor.is_same(block[0]); };
+        const bool in_place = block.size() == 1 && whole.size() > 1 && is_block(whole[op.rank]) &&
+                              std::ranges::count_if(whole, is_block) == 1;
+        char *recv = static_cast<char *>(
+            op.buffers().output(op, whole, in_place ? &whole[op.rank] : nullptr));
         const void *send = op.buffers().input(block);
         return {op.buffers().without_overlap(send, block_bytes, recv, whole_bytes, recv + offset),
                 recv};

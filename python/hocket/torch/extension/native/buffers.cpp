@@ -10,6 +10,7 @@
 #include <ATen/ops/from_blob.h>
 #include <c10/core/CPUAllocator.h>
 #include <c10/core/StreamGuard.h>
+#include <c10/core/impl/VirtualGuardImpl.h>
 
 #include <cstring>
 
@@ -93,8 +94,9 @@ at::Tensor view_like(const void *memory, const at::Tensor &like)
 // Returns a tensor for the same memory, which an assignment to `tensor.data` does not change.
 at::Tensor stable_view(const at::Tensor &tensor)
 {
+    if (is_wrapper(tensor)) return tensor;
     const InternalDispatch guard;
-    at::Tensor view = at::for_blob(tensor.mutable_data_ptr(), tensor.sizes())
+    at::Tensor view = at::for_blob(const_cast<void *>(tensor.const_data_ptr()), tensor.sizes())
                           .strides(tensor.strides())
                           .options(tensor.options())
                           .target_device(tensor.device())
@@ -182,7 +184,7 @@ void check_tensors(const Caller &caller, at::TensorList tensors, const at::Tenso
             (!tensor.has_storage() || !tensor.storage().data()))
             caller.fail(HK_INVALID, "a tensor has no memory, as after its storage was resized "
                                     "to 0: allocate it first");
-        const bool may_differ = caller.moves_bytes && (!tensor.numel() || !like.numel());
+        const bool may_differ = caller.ignores_empty_types && (!tensor.numel() || !like.numel());
         if (tensor.scalar_type() != like.scalar_type() && !may_differ)
             caller.fail(HK_INVALID, "tensors of one call are of ", type_name(like.scalar_type()),
                         " and ", type_name(tensor.scalar_type()), ": convert them to one type");
@@ -239,20 +241,45 @@ void Buffers::copy_bytes(void *target, const void *source, size_t bytes) const
     }
 }
 
+void Buffers::copy_bytes_in(void *target, const void *source, size_t bytes)
+{
+    if (!operation_->work().is_gated()) return copy_bytes(target, source, bytes);
+    deferred_.emplace_back([=, this] { copy_bytes(target, source, bytes); });
+}
+
 void *Buffers::pack(at::TensorList tensors)
 {
     report(tensors, Access::staged_read);
+    const bool is_gated = operation_->work().is_gated();
+    if (is_gated) keep(tensors);
     char *const packed = static_cast<char *>(stage(total_bytes(tensors)));
     char *next = packed;
     for (const at::Tensor &tensor : tensors) {
         if (!tensor.numel()) continue;
         if (is_in_order(tensor))
-            copy_bytes(next, tensor.const_data_ptr(), tensor.nbytes());
-        else
+            copy_bytes_in(next, tensor.const_data_ptr(), tensor.nbytes());
+        else if (!is_gated || is_wrapper(tensor))
             copy_values(view_like(next, tensor), tensor);
+        else
+            deferred_.emplace_back(
+                [next, view = stable_view(tensor)] { copy_values(view_like(next, view), view); });
         next += tensor.nbytes();
     }
     return packed;
+}
+
+at::Tensor Buffers::combined(at::TensorList tensors,
+                             const std::function<at::Tensor(at::TensorList)> &combine)
+{
+    report(tensors, Access::staged_read);
+    if (!operation_->work().is_gated()) return combine(tensors);
+    keep(tensors);
+    std::vector<at::Tensor> views;
+    for (const at::Tensor &tensor : tensors)
+        views.push_back(stable_view(tensor));
+    const at::Tensor result = view_like(stage(tensors[0].nbytes()), tensors[0]);
+    deferred_.emplace_back([=] { copy_values(result, combine(views)); });
+    return result;
 }
 
 void Buffers::keep(at::TensorList tensors)
@@ -276,15 +303,19 @@ const void *Buffers::input(at::TensorList tensors)
     return use_directly(tensors, tensors[0].const_data_ptr(), Access::read);
 }
 
-void *Buffers::output(const Caller &caller, at::TensorList tensors)
+void *Buffers::output(const Caller &caller, at::TensorList tensors, const at::Tensor *unchanged)
 {
     // Asking for a mutable pointer makes a copy-on-write storage private, which may move it.
     for (const at::Tensor &tensor : tensors)
         if (!is_wrapper(tensor)) tensor.mutable_data_ptr();
     if (are_adjacent(tensors))
         return use_directly(tensors, tensors[0].mutable_data_ptr(), Access::write);
-    void *staged = stage(total_bytes(tensors));
-    copy_later(caller, staged, tensors);
+    char *const staged = static_cast<char *>(stage(total_bytes(tensors)));
+    const size_t before = unchanged ? unchanged - tensors.data() : tensors.size();
+    copy_later(caller, staged, tensors.slice(0, before));
+    if (unchanged)
+        copy_later(caller, staged + total_bytes(tensors.slice(0, before + 1)),
+                   tensors.slice(before + 1));
     return staged;
 }
 
@@ -303,12 +334,13 @@ const void *Buffers::interleaved_input(at::TensorList tensors, size_t blocks)
     char *const staged = static_cast<char *>(stage_on_host(blocks * row_bytes));
     char *column = staged;
     report(tensors, Access::staged_read);
+    if (operation_->work().is_gated()) keep(tensors);
     for (const at::Tensor &tensor : tensors) {
         const char *source = static_cast<const char *>(is_in_order(tensor) ? tensor.const_data_ptr()
                                                                            : pack(tensor));
         const size_t bytes = tensor.nbytes() / blocks;
         for (size_t k = 0; k < blocks; k++)
-            std::memcpy(column + k * row_bytes, source + k * bytes, bytes);
+            copy_bytes_in(column + k * row_bytes, source + k * bytes, bytes);
         column += bytes;
     }
     return staged;
@@ -353,10 +385,11 @@ void Buffers::copy_later(const Caller &caller, const void *source, at::TensorLis
         if (!tensor.numel()) continue;
         check_writable(caller, tensor);
         Copy &entry = copies_.emplace_back(Copy{next, nullptr, tensor.nbytes(), {}});
+        void *const memory = is_wrapper(tensor) ? nullptr : tensor.mutable_data_ptr();
         if (is_in_order(tensor))
-            entry.target = tensor.mutable_data_ptr();
+            entry.target = memory;
         else
-            entry.tensor = is_wrapper(tensor) ? tensor : stable_view(tensor);
+            entry.tensor = stable_view(tensor);
         next += entry.bytes;
     }
     report(tensors, Access::staged_write);
@@ -369,7 +402,7 @@ const void *Buffers::without_overlap(const void *send, size_t send_bytes, const 
         return send;
     operation_->order({send, send_bytes, Access::staged_read});
     void *staged = stage(send_bytes);
-    copy_bytes(staged, send, send_bytes);
+    copy_bytes_in(staged, send, send_bytes);
     return staged;
 }
 
@@ -405,6 +438,25 @@ float *Buffers::residual(const Caller &caller, const at::Tensor &tensor)
     return tensor.mutable_data_ptr<float>();
 }
 
+void Buffers::mark_stream()
+{
+    if (device_.is_cpu() || deferred_.empty()) return;
+    mark_.emplace(device_.type())
+        .record(c10::impl::VirtualGuardImpl(device_.type()).getStream(device_));
+}
+
+void Buffers::copy_in()
+{
+    c10::OptionalStreamGuard guard;
+    if (mark_) {
+        guard.reset_stream(side_stream(device_));
+        mark_->block(*guard.current_stream());
+    }
+    for (const std::function<void()> &copy : deferred_)
+        copy();
+    if (mark_) guard.current_stream()->synchronize();
+}
+
 void Buffers::copy_back()
 {
     if (copies_.empty()) return;
@@ -421,6 +473,7 @@ void Buffers::copy_back()
 void Buffers::release()
 {
     copies_.clear();
+    deferred_.clear();
     staging_.clear();
     storages_.clear();
 }

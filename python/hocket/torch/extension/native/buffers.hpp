@@ -7,6 +7,9 @@
 #include "memory_access.hpp"
 
 #include <ATen/core/Tensor.h>
+#include <c10/core/Event.h>
+
+#include <functional>
 
 namespace hocket {
 
@@ -41,8 +44,9 @@ class Buffers {
 
     // Returns the elements of all tensors, one after another.
     const void *input(at::TensorList);
-    // Returns room for the elements of all tensors, which copy_back() brings to them.
-    void *output(const Caller &, at::TensorList);
+    // Returns room for the elements of all tensors, which copy_back() brings to them. It leaves out
+    // the one that `unchanged` points to.
+    void *output(const Caller &, at::TensorList, const at::Tensor *unchanged = nullptr);
     // Does both, for an operation in place.
     void *input_output(const Caller &, at::TensorList);
     // Like input() and output() for CPU tensors that each consist of so many equal blocks. The
@@ -61,12 +65,16 @@ class Buffers {
     // `chunks`, then the second, and so on. Call it before taking any other memory.
     std::vector<at::Tensor> without_aliases(const Caller &, at::TensorList outputs,
                                             at::TensorList inputs, int chunks = 1);
-    // Reports an access that the caller makes itself.
-    void report(at::TensorList, Access);
+    // Returns `combine(tensors)`, a new tensor like the first, to be used as an input.
+    at::Tensor combined(at::TensorList, const std::function<at::Tensor(at::TensorList)> &combine);
     // Returns the memory of an error feedback residual, which is on the CPU for every device.
     float *residual(const Caller &, const at::Tensor &);
     // Returns an uninitialized array in host memory that lives as long as the operation.
     size_t *counts(size_t n) { return static_cast<size_t *>(stage_on_host(n * sizeof(size_t))); }
+    // A gated operation copies its inputs only in copy_in(), which any thread may call once. On a
+    // GPU, that follows what the caller's stream had been given at mark_stream().
+    void mark_stream();
+    void copy_in();
     bool needs_copy_back() const { return !copies_.empty(); }
     // Call it once, in any thread, after the operation has succeeded. It waits for its copies.
     void copy_back();
@@ -83,6 +91,8 @@ class Buffers {
         at::Tensor tensor; // the target in that case
     };
 
+    void report(at::TensorList, Access);
+    void copy_bytes_in(void *target, const void *source, size_t bytes);
     void *stage(size_t bytes);
     void *stage_on_host(size_t bytes);
     void copy_bytes(void *target, const void *source, size_t bytes) const;
@@ -97,6 +107,8 @@ class Buffers {
     c10::SmallVector<c10::Storage, 4> storages_;
     c10::SmallVector<c10::DataPtr, 2> staging_;
     c10::SmallVector<Copy, 2> copies_;
+    std::vector<std::function<void()>> deferred_; // for copy_in()
+    std::optional<c10::Event> mark_;
 };
 
 } // namespace hocket

@@ -76,12 +76,15 @@ Error Communicator::error(hk_status status) const
 {
     const char *message = hk_last_error(comm);
     std::string text = *message ? message : hk_last_error(nullptr);
-    if (status == HK_MISMATCH && order.has_callback_collectives)
+    if (status == HK_MISMATCH && (order.has_callback_collectives ||
+                                  (order.has_origins && text.find("in tag") != std::string::npos)))
         text += ". Collectives in a future's callback race with the others of their group: wait "
                 "for the future first";
     if (status == HK_MISMATCH && has_packed && text.find("differ in tag") != std::string::npos)
         text += ". The tag of a coalesced call is a hash of its tensors' sizes: pass the same "
                 "sizes on all ranks";
+    if (status == HK_MISMATCH && has_float8 && text.find("differ in tag") != std::string::npos)
+        text += ". The tag stands for a float8 type: pass the same dtype on all ranks";
     if (status == HK_MISMATCH) text += hk_tool_mismatch_lines(comm);
     if (status == HK_PEER_LOST || status == HK_PEER_LEFT) text += behavior.lost_peer_suffix;
     hk_tool_python_check_interrupt(true);
@@ -93,7 +96,7 @@ Communicator::Position Communicator::add(WorkPtr work)
     const std::lock_guard lock(mutex_);
     pending_count_++;
     copy_back_count_ += work->needs_copy_back();
-    coalesced_count_ += work->is_coalesced_call;
+    staged_count_ += work->accesses.has_staged();
     return pending_.insert(pending_.end(), std::move(work));
 }
 
@@ -103,7 +106,7 @@ void Communicator::remove(Position position)
     const std::lock_guard lock(mutex_);
     pending_count_--;
     copy_back_count_ -= (*position)->needs_copy_back();
-    coalesced_count_ -= (*position)->is_coalesced_call;
+    staged_count_ -= (*position)->accesses.has_staged();
     removed.splice(removed.end(), pending_, position);
 }
 

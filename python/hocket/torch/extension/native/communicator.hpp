@@ -56,6 +56,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
     std::atomic<bool> has_packed{false}; // see Operation::plan_packing
+    std::atomic<bool> has_float8{false}; // see tag_of_types
     // Set at exit: neither a future nor a poll shows that an operation has failed.
     std::atomic<bool> keeps_threads_blocked{false};
     TrimGuard trim_guard;
@@ -70,7 +71,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     void remove(Position);
     std::vector<WorkPtr> pending();
     size_t pending_count() const { return pending_count_; }
-    bool has_coalesced_calls() const { return coalesced_count_; } // among the pending ones
+    bool has_staged_accesses() const { return staged_count_; } // among the pending ones
     // Returns whether the program, or a future, still refers to a pending operation.
     bool has_referenced_works();
     // Returns the distinct descriptions of pending operations, as _pending.Call has them.
@@ -102,7 +103,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<std::thread::id> last_user_{}; // the thread that may call after close()
     std::atomic<size_t> pending_count_{0};
     std::atomic<size_t> copy_back_count_{0}; // of pending operations that need it
-    std::atomic<size_t> coalesced_count_{0}; // of pending coalesced calls
+    std::atomic<size_t> staged_count_{0};    // of those with staged accesses
 
     std::mutex mutex_; // never held while a Work is destroyed, which may take the GIL
     std::list<WorkPtr> pending_;

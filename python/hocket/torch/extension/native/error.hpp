@@ -28,7 +28,7 @@ struct Caller {
     int rank;
     const char *operation;
     c10::Device device = c10::kCPU; // of all tensors of the call
-    bool moves_bytes = false;       // then an empty tensor may have any type
+    bool ignores_empty_types = false;
 
     template <class... Parts>
     [[noreturn]] C10_NOINLINE void fail(hk_status status, const Parts &...parts) const

@@ -3,6 +3,8 @@
 // _callbacks.py assigns the keys and explains them.
 #pragma once
 
+#include <hocket/unstable/flags.h>
+
 #include <algorithm>
 #include <array>
 #include <atomic>
@@ -15,8 +17,12 @@ class IssueOrder {
   public:
     static inline std::atomic<uint64_t> program_key{0};
     static inline thread_local uint64_t callback_key = 0; // 0 outside of callbacks
+    static inline std::atomic<int64_t> unfinished_callbacks{0};
+    static inline thread_local int callback_id = 0;      // 0 also in those that have none
+    static inline thread_local uint64_t collectives = 0; // of this thread, once there are callbacks
 
-    // Records a collective of this thread. Returns how many earlier ones have overtaken it.
+    // Records a collective of this thread. Returns its origin, and in the low 9 bits how many
+    // earlier ones have overtaken it.
     int next_tag()
     {
         const uint64_t key = callback_key ? callback_key : program_key.load();
@@ -26,11 +32,17 @@ class IssueOrder {
             tag = static_cast<int>(std::count_if(keys_.begin(), keys_.end(),
                                                  [&](uint64_t other) { return other > key; }));
         }
+        if (key) {
+            collectives++;
+            const int origin = callback_id << 1 | (unfinished_callbacks > (callback_id ? 1 : 0));
+            if (origin) has_origins = true;
+            tag |= origin << HK_TOOL_ORIGIN_SHIFT;
+        }
         keys_[count_++ % keys_.size()] = key;
         return tag;
     }
 
-    std::atomic<bool> has_callback_collectives{false};
+    std::atomic<bool> has_callback_collectives{false}, has_origins{false};
 
   private:
     std::array<uint64_t, 256> keys_{};

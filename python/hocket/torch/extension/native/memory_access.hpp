@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // An operation's use of a tensor's memory. The library orders operations that use the same memory,
-// but sees only the copy of a staged tensor. These keep that order for coalesced calls.
+// but sees only the copy of a staged tensor. These keep that order for all tensors.
 #pragma once
 
 #include <ATen/core/Tensor.h>
@@ -10,7 +10,7 @@
 
 namespace hocket {
 
-// A staged access is a copy: a read during the call, or a write after the library has finished.
+// A staged access is a copy: a read before the library starts, or a write after it has finished.
 enum class Access : uint8_t { read, write, staged_read, staged_write };
 
 // Returns the bytes from the first element of a tensor to the end of its last. It is not empty.
@@ -41,7 +41,15 @@ class MemoryAccess {
                                          tensor.size(d) - 1);
     }
 
-    bool is_staged_read() const { return access_ == Access::staged_read; }
+    Access kind() const { return access_; }
+    bool is_staged() const { return access_ >= Access::staged_read; }
+
+    // Returns whether this writes the very bytes of the other, and so follows all that it must.
+    bool overwrites(const MemoryAccess &other) const
+    {
+        return is_write() && begin_ == other.begin_ && end_ == other.end_ &&
+               dimensions_ == other.dimensions_;
+    }
 
     // Returns whether the two must run in order, and the library cannot see that.
     bool conflicts_with(const MemoryAccess &other) const
@@ -51,10 +59,10 @@ class MemoryAccess {
     }
 
   private:
+    friend class MemoryAccesses;
     using Terms = std::map<int64_t, int64_t, std::greater<>>; // stride in bytes: highest index
 
     bool is_write() const { return access_ == Access::write || access_ == Access::staged_write; }
-    bool is_staged() const { return access_ >= Access::staged_read; }
 
     // Exact, because waiting for an interleaved view could deadlock. A common byte exists if steps
     // up from this one's first byte and down from the other's last add up to their distance.
@@ -85,6 +93,44 @@ class MemoryAccess {
     intptr_t begin_, end_;
     Access access_;
     std::vector<std::pair<int64_t, int64_t>> dimensions_; // as in Terms; empty without gaps
+};
+
+// All accesses of one operation, which may have a tensor for each rank.
+class MemoryAccesses {
+  public:
+    void add(MemoryAccess access) { all_.push_back(std::move(access)); }
+
+    // Call it after the last add(). Staged reads have ended by then, unless they are deferred.
+    void seal(bool defers_reads)
+    {
+        const auto has_ended = [](const MemoryAccess &a) {
+            return a.kind() == Access::staged_read;
+        };
+        if (!defers_reads)
+            all_.erase(std::remove_if(all_.begin(), all_.end(), has_ended), all_.end());
+        std::ranges::sort(all_, {}, &MemoryAccess::begin_);
+        for (const MemoryAccess &access : all_) {
+            longest_ = std::max(longest_, access.end_ - access.begin_);
+            has_staged_ |= access.is_staged();
+        }
+    }
+
+    bool has_staged() const { return has_staged_; }
+
+    // Returns one that conflicts with `access`, or NULL.
+    const MemoryAccess *find_conflict(const MemoryAccess &access) const
+    {
+        auto own = std::ranges::upper_bound(all_, access.begin_ - longest_, {},
+                                            &MemoryAccess::begin_);
+        for (; own != all_.end() && own->begin_ < access.end_; ++own)
+            if (own->conflicts_with(access)) return own;
+        return nullptr;
+    }
+
+  private:
+    c10::SmallVector<MemoryAccess, 2> all_;
+    intptr_t longest_ = 0;
+    bool has_staged_ = false;
 };
 
 } // namespace hocket

@@ -290,6 +290,7 @@ void bind_backend(py::module_ &module)
         .def("_watch_buckets", [](Self &self) { self.watches_buckets = true; })
         .def("_join", &Self::join)
         .def("_defer", &Self::defer)
+        .def("_pending_writers", &Self::pending_writers)
         .def("_reduce_parts", &Self::reduce_parts, WithoutGil());
 }
 
@@ -317,7 +318,12 @@ PYBIND11_MODULE(hocket_torch_native, module)
     bind_communicator(module);
     bind_backend(module);
     module.def("set_program_key", [](uint64_t key) { IssueOrder::program_key = key; });
-    module.def("set_callback_key", [](uint64_t key) { IssueOrder::callback_key = key; });
+    module.def("set_callback", [](uint64_t key, int id) {
+        IssueOrder::callback_key = key;
+        IssueOrder::callback_id = id;
+    });
+    module.def("count_callbacks", [](int change) { IssueOrder::unfinished_callbacks += change; });
+    module.def("collectives_of_thread", [] { return IssueOrder::collectives; });
     module.def("configure_flight_recorder", [](size_t capacity, bool tracebacks) {
         FlightRecorder::instance().configure(capacity, tracebacks);
     });

@@ -23,13 +23,23 @@ c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
 }
 
 // Packed tensors of different sizes can have the same total, so the ranks also compare this hash.
-// IssueOrder uses the low 9 bits of a tag, and the library reserves the high 3.
+// It leaves the high bits of a tag to IssueOrder.
 int tag_of_sizes(at::TensorList tensors)
 {
     uint64_t hash = 0;
     for (const at::Tensor &tensor : tensors)
         hash = c10::twang_mix64(hash + tensor.nbytes());
-    return static_cast<int>(hash >> 44 << 9);
+    return static_cast<int>(hash >> (64 - HK_TOOL_ORIGIN_SHIFT));
+}
+
+// The library sees all of torch's float8 types as u8, so the ranks also compare this.
+int tag_of_types(at::TensorList inputs, at::TensorList outputs, bool ignores_empty)
+{
+    for (const at::TensorList tensors : {inputs, outputs})
+        for (const at::Tensor &tensor : tensors)
+            if (c10::isFloat8Type(tensor.scalar_type()) && (tensor.numel() || !ignores_empty))
+                return static_cast<int>(tensor.scalar_type()) << 9;
+    return 0;
 }
 
 } // namespace
@@ -43,19 +53,27 @@ Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::
       work_(c10::make_intrusive<Work>(communicator_, type, outputs.vec()))
 {
     work_->buffers.begin(*this);
-    if (!communicator_->has_coalesced_calls() || communicator_->is_inherited()) return;
-    earlier_ = communicator_->pending();
-    std::erase_if(earlier_, [](const WorkPtr &work) { return !work->is_coalesced_call; });
+    if (communicator_->has_staged_accesses()) find_earlier();
+}
+
+void Operation::find_earlier()
+{
+    if (!std::exchange(has_found_earlier_, true) && !communicator_->is_inherited())
+        earlier_ = communicator_->pending();
 }
 
 void Operation::order(MemoryAccess access)
 {
-    for (const WorkPtr &work : earlier_)
-        if (std::any_of(work->accesses.begin(), work->accesses.end(),
-                        [&](const MemoryAccess &other) { return access.conflicts_with(other); }))
-            work->wait(kNoTimeout);
-    // A staged read has ended when this call returns.
-    if (!access.is_staged_read()) work_->accesses.push_back(std::move(access));
+    if (!needs_order(access.kind())) return;
+    for (auto work = earlier_.rbegin(); work != earlier_.rend(); ++work) {
+        const MemoryAccess *other = (*work)->accesses.find_conflict(access);
+        if (!other) continue;
+        work_->follow(*work);
+        // A staged write only comes at the end, so the peers need not wait for it.
+        if (access.kind() != Access::staged_write) work_->close_gate();
+        if (other->overwrites(access)) break;
+    }
+    work_->accesses.add(std::move(access));
 }
 
 std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors, size_t copies,
@@ -76,9 +94,6 @@ std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors,
         if (call == calls.size()) calls.emplace_back();
         calls[call].push_back(i);
     }
-    work_->is_coalesced_call = true;
-    work_->accesses.reserve(outputs_.size());
-    if (!communicator_->is_inherited()) earlier_ = communicator_->pending();
     if (calls.size() == tensors.size()) return calls;
     sizes_tag_ = tag_of_sizes(tensors);
     communicator_->has_packed = true;
@@ -106,10 +121,16 @@ int Operation::checked_root(int64_t root) const
     return static_cast<int>(root);
 }
 
-ElementType Operation::own_count_type(const at::Tensor &tensor)
+ElementType Operation::own_count_type()
 {
-    moves_bytes = backend_.behavior.untyped_empty_tensors;
-    return moves_bytes ? ElementType{HK_U8, 0} : element_type(tensor.scalar_type());
+    ignores_empty_types = backend_.behavior.untyped_empty_tensors;
+    const at::Tensor *like = inputs_.empty() ? outputs_.data() : inputs_.data();
+    for (const at::TensorList tensors : {inputs_, outputs_})
+        for (const at::Tensor &tensor : tensors)
+            if (!like->numel() && tensor.numel()) like = &tensor;
+    check_tensors(*this, inputs_, *like);
+    check_tensors(*this, outputs_, *like);
+    return element_type(like->scalar_type());
 }
 
 void Operation::untype_if_empty(hk_call &call) const
@@ -144,10 +165,15 @@ BaseWorkPtr Operation::issue(Issue call)
         std::unique_lock lock(communicator.issue_mutex, std::defer_lock);
         if (!work.is_point_to_point()) {
             lock.lock();
-            options.tag = communicator.order.next_tag() | sizes_tag_;
+            const int types_tag = tag_of_types(inputs_, outputs_,
+                                               backend_.behavior.untyped_empty_tensors);
+            if (types_tag) communicator.has_float8 = true;
+            options.tag = communicator.order.next_tag() ^ sizes_tag_ ^ types_tag;
         }
+        if (work.is_gated()) work.use_gate(options);
         record_call_site(communicator.comm, inputs_);
-        const bool has_options = options.timeout_us || options.stream || options.tag;
+        const bool has_options = options.timeout_us || options.stream || options.tag ||
+                                 options.after;
         const hk_status status = call(communicator.comm, has_options ? &options : nullptr,
                                       &work.request);
         if (lock) lock.unlock();
@@ -158,7 +184,8 @@ BaseWorkPtr Operation::issue(Issue call)
         }
         work.start();
     }
-    if ((mode_.async || is_coalesced_) && work.needs_copy_back()) communicator.start_polling();
+    if (((mode_.async || is_coalesced_) && work.needs_copy_back()) || work.is_gated())
+        communicator.start_polling();
     if (is_coalesced_) return backend_.coalesce(std::move(work_));
     if (!mode_.async) work.wait(kNoTimeout);
     return std::move(work_);

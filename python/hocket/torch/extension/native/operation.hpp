@@ -34,9 +34,9 @@ class Operation : public Caller {
     void check_single(at::TensorList, const char *argument) const;
     void check_one_per_rank(at::TensorList) const;
     int checked_root(int64_t root) const;
-    // Returns the type for a collective in which ranks give their own counts. In Gloo's place that
-    // is bytes, because a rank without data need not know the others' type.
-    ElementType own_count_type(const at::Tensor &);
+    // Checks the tensors of a collective in which ranks give their own counts, and returns their
+    // type. In Gloo's place, empty ones may have any.
+    ElementType own_count_type();
     // In Gloo's place, gives a call without data the same type on all ranks.
     void untype_if_empty(hk_call &) const;
     // Divides the tensors of a coalesced call into collectives, and returns the indices for each.
@@ -45,13 +45,14 @@ class Operation : public Caller {
     std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1,
                                                   bool sums = false);
     // Returns false if order() would have no effect.
-    bool needs_order(Access access) const
+    bool needs_order(Access access)
     {
+        if (access >= Access::staged_read) find_earlier();
         return !earlier_.empty() ||
                (access != Access::staged_read && (mode_.async || is_coalesced_));
     }
-    // Waits for the pending operations that conflict with the access, and makes later ones wait for
-    // this one. One of the two must be a coalesced call.
+    // Makes the operation follow the pending ones that conflict with the access, and later ones
+    // follow this one. It never waits.
     void order(MemoryAccess);
 
     BaseWorkPtr issue(Issue);
@@ -61,6 +62,8 @@ class Operation : public Caller {
     BaseWorkPtr issue_group(Issue);
 
   private:
+    void find_earlier();
+
     Backend &backend_;
     const std::shared_ptr<Communicator> &communicator_; // the backend's when the call began
     const at::TensorList inputs_, outputs_;
@@ -68,7 +71,8 @@ class Operation : public Caller {
     const bool is_coalesced_;
     const ProfilerEvent event_;
     WorkPtr work_;
-    std::vector<WorkPtr> earlier_; // what order() may have to wait for
+    std::vector<WorkPtr> earlier_; // what order() compares with, the oldest first
+    bool has_found_earlier_ = false;
     int sizes_tag_ = 0;
 };
 

@@ -84,6 +84,8 @@ BaseWorkPtr issue_encoded(Operation &op, EncodedCalls &calls)
         for (auto &[call, options] : calls) {
             options.stream = copy_options(common).stream;
             options.tag = copy_options(common).tag;
+            options.after = copy_options(common).after;
+            options.after_count = copy_options(common).after_count;
             const auto reduce = call.operation == HK_ALL_REDUCE ? hk_all_reduce : hk_reduce_scatter;
             if (const hk_status status = reduce(call.send, call.recv, call.count, call.dtype,
                                                 call.op, comm, &options, nullptr))
@@ -108,8 +110,9 @@ BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &o
     // As in Gloo, each tensor receives the reduction of all tensors of all ranks.
     check_tensors(op, tensors, tensors[0]);
     reduction(op, tensors[0].scalar_type(), options.reduceOp);
-    op.buffers().report(tensors, Access::staged_read);
-    const at::Tensor local = reduce_locally(tensors, options.reduceOp);
+    const at::Tensor local = op.buffers().combined(
+        tensors,
+        [kind = options.reduceOp.op_](at::TensorList all) { return reduce_locally(all, kind); });
     const hk_call call = all_reduce_call(op, local, options.reduceOp);
     for (const at::Tensor &tensor : tensors)
         op.buffers().copy_later(op, call.recv, tensor);

@@ -230,8 +230,7 @@ BaseWorkPtr Backend::gather(TensorLists &output_lists, Tensors &inputs,
     Operation op(*this, "gather", c10d::OpType::GATHER, inputs, outputs, options);
     op.check_single(inputs, "inputs");
     const at::Tensor &input = inputs[0];
-    check_tensors(op, input, input);
-    const ElementType type = op.own_count_type(input);
+    const ElementType type = op.own_count_type();
     const int root = op.checked_root(options.rootRank);
     Transfer data{};
     const size_t *counts = nullptr;
@@ -282,8 +281,7 @@ BaseWorkPtr Backend::scatter(Tensors &outputs, TensorLists &input_lists,
     Operation op(*this, "scatter", c10d::OpType::SCATTER, inputs, outputs, options);
     op.check_single(outputs, "outputs");
     const at::Tensor &output = outputs[0];
-    check_tensors(op, output, output);
-    const ElementType type = op.own_count_type(output);
+    const ElementType type = op.own_count_type();
     const int root = op.checked_root(options.rootRank);
     Transfer data{};
     const size_t *counts = nullptr;
@@ -308,9 +306,7 @@ BaseWorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input,
                                    const c10d::AllToAllOptions &options)
 {
     Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL_BASE, input, output, options);
-    const ElementType type = op.own_count_type(input);
-    check_tensors(op, output, output);
-    check_tensors(op, input, output);
+    const ElementType type = op.own_count_type();
     const size_t *send_counts = split_counts(op, input, "input", input_splits, type, size_);
     const Transfer data = exchange_buffers(op, output, input, type);
     // With Gloo, other ranks may pass split sizes where this one does not.
@@ -331,9 +327,7 @@ BaseWorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs,
     Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL, inputs, outputs, options);
     op.check_one_per_rank(outputs);
     op.check_one_per_rank(inputs);
-    const ElementType type = op.own_count_type(outputs[0]);
-    check_tensors(op, outputs, outputs[0]);
-    check_tensors(op, inputs, outputs[0]);
+    const ElementType type = op.own_count_type();
     return issue_all_to_all_v(op, exchange_buffers(op, outputs, inputs, type),
                               counts_of(op, inputs, type), counts_of(op, outputs, type),
                               type.dtype);

@@ -3,9 +3,9 @@
 
 #include "torch_versions.hpp"
 
+#include <bit>
 #include <cmath>
 #include <map>
-#include <mutex>
 
 namespace hocket {
 namespace {
@@ -43,26 +43,37 @@ hk_dtype numeric_type(at::ScalarType type)
     }
 }
 
-// Handles are never freed, since operations in flight may use them.
+// The handles of a thread's latest factors. A call has one factor, and needs its handle only until
+// it is issued. Keeping them lets the library find its plans again.
+struct Factors {
+    static constexpr size_t most = 8;
+    std::map<uint64_t, hk_redop> handles; // by the factor's bits
+
+    ~Factors() { clear(); }
+    void clear()
+    {
+        for (const auto &[bits, handle] : handles)
+            hk_op_free(handle);
+        handles.clear();
+    }
+};
+
 hk_redop premul_sum(const Caller &caller, const c10d::ReduceOp &op)
 {
-    constexpr size_t max_factors = 1024;
-    static std::mutex mutex;
-    static std::map<double, hk_redop> handles;
+    thread_local Factors factors;
     const auto *given = dynamic_cast<const PreMulSumSupplement *>(op.supplement_.get());
     if (!given) caller.fail(HK_INVALID, "ReduceOp.PREMUL_SUM has no factor");
     const double factor = given->tensor_factor.defined() ? given->tensor_factor.item<double>()
                                                          : given->double_factor;
     if (std::isnan(factor)) caller.fail(HK_INVALID, "the factor of PREMUL_SUM is NaN");
-    const std::lock_guard lock(mutex);
-    if (const auto known = handles.find(factor); known != handles.end()) return known->second;
-    if (handles.size() == max_factors)
-        caller.fail(HK_UNSUPPORTED, "PREMUL_SUM: more than ", max_factors,
-                    " different factors; multiply the tensor instead");
+    const auto bits = std::bit_cast<uint64_t>(factor);
+    if (const auto known = factors.handles.find(bits); known != factors.handles.end())
+        return known->second;
+    if (factors.handles.size() == Factors::most) factors.clear();
     hk_redop handle;
     if (const hk_status status = hk_op_premul_sum(factor, &handle))
         caller.fail(status, hk_last_error(nullptr));
-    return handles[factor] = handle;
+    return factors.handles[bits] = handle;
 }
 
 } // namespace

@@ -10,12 +10,9 @@ namespace hocket {
 
 struct ElementType {
     hk_dtype dtype;
-    size_t parts; // hocket's elements in one of torch's: 2 for complex numbers; 0: its bytes
+    size_t parts; // hocket's elements in one of torch's: 2 for complex numbers
 
-    size_t count(const at::Tensor &tensor) const
-    {
-        return tensor.numel() * (parts ? parts : tensor.element_size());
-    }
+    size_t count(const at::Tensor &tensor) const { return tensor.numel() * parts; }
     size_t bytes(size_t count) const { return count * hk_dtype_size(dtype); }
 };
 

@@ -20,6 +20,7 @@ constexpr double forever = std::numeric_limits<double>::infinity();
 // small_bytes, if the other ranks are there.
 constexpr double spin_seconds = 100e-6;
 constexpr size_t small_bytes = 64 << 10;
+constexpr size_t max_polled_chain = 4;
 
 double to_seconds(std::chrono::milliseconds timeout)
 {
@@ -59,6 +60,47 @@ void Work::follow(std::vector<WorkPtr> works)
     has_predecessors_ = !predecessors_.empty();
 }
 
+void Work::follow(const WorkPtr &work)
+{
+    if (predecessors_.empty() || predecessors_.back() != work) predecessors_.push_back(work);
+    has_predecessors_ = true;
+}
+
+void Work::close_gate()
+{
+    if (gate_) return;
+    if (const hk_status status = hk_event_create(&gate_))
+        throw Error(status, hk_last_error(nullptr));
+}
+
+void Work::use_gate(hk_options &options)
+{
+    options.after = &gate_;
+    options.after_count = 1;
+    buffers.mark_stream();
+}
+
+// Without valid inputs it must not run, and only an abort releases its peers.
+void Work::open_gate()
+{
+    is_gate_open_ = true;
+    try {
+        if (!predecessor_error_) buffers.copy_in();
+    } catch (...) {
+        const std::lock_guard lock(mutex_);
+        predecessor_error_ = std::current_exception();
+    }
+    if (!predecessor_error_) {
+        hk_event_record(gate_);
+        return;
+    }
+    int has_failed = 0;
+    hk_event *end = nullptr;
+    if (request && !hk_request_event(request, &end)) hk_event_query(end, &has_failed);
+    hk_event_destroy(end);
+    if (request && !has_failed) hk_comm_abort(communicator_->comm);
+}
+
 void Work::start()
 {
     if (!request && !has_predecessors_) {
@@ -66,7 +108,8 @@ void Work::start()
         buffers.release();
         return;
     }
-    needs_copy_back_ = buffers.needs_copy_back();
+    accesses.seal(is_gated());
+    needs_copy_back_ = buffers.needs_copy_back() || is_gated();
     const std::lock_guard lock(request_mutex_);
     position_ = communicator_->add(self());
 }
@@ -74,6 +117,7 @@ void Work::start()
 void Work::start_deferred()
 {
     is_deferred_ = true;
+    accesses.seal(true);
     position_ = communicator_->add(self());
 }
 
@@ -92,7 +136,7 @@ void Work::settle(hk_status status)
         error_ = std::make_exception_ptr(communicator_->error(status));
         buffers.leak_if_gpu_busy(communicator_->comm);
     }
-    if (!error_) error_ = predecessor_error_;
+    if (predecessor_error_ && (!error_ || is_gated())) error_ = predecessor_error_;
     try {
         if (!error_) buffers.copy_back();
     } catch (...) {
@@ -103,19 +147,34 @@ void Work::settle(hk_status status)
 }
 
 // Drops each predecessor once it is complete, so that a chain of barriers keeps nothing alive.
-bool Work::advance_predecessors(int64_t wait_us)
+WorkPtr Work::unfinished_predecessor()
 {
-    for (Stopwatch stopwatch;;) {
-        WorkPtr oldest;
-        if (const std::lock_guard lock(mutex_); !predecessors_.empty())
-            oldest = predecessors_.back();
-        if (!oldest) return true;
-        const int64_t left_us = wait_us - static_cast<int64_t>(stopwatch.seconds() * 1e6);
-        if (!oldest->advance(std::max(left_us, poll))) return false;
+    for (;;) {
+        WorkPtr oldest; // outlives the lock, since its end may take the GIL
         const std::lock_guard lock(mutex_);
-        if (predecessors_.empty() || predecessors_.back() != oldest) continue;
+        if (predecessors_.empty()) return {};
+        oldest = predecessors_.back();
+        if (!oldest->done_) return oldest;
         if (!predecessor_error_) predecessor_error_ = oldest->error_;
         predecessors_.pop_back();
+    }
+}
+
+// Calls on one tensor form a chain of any length, so this does not recurse. A poll leaves the far
+// end of a long chain to the polling thread.
+bool Work::advance_predecessors(int64_t wait_us)
+{
+    std::vector<WorkPtr> path;
+    for (Stopwatch stopwatch;;) {
+        if (WorkPtr next = (path.empty() ? this : path.back().get())->unfinished_predecessor()) {
+            if (wait_us == poll && path.size() == max_polled_chain) return false;
+            path.push_back(std::move(next));
+            continue;
+        }
+        if (path.empty()) return true;
+        const int64_t left_us = wait_us - static_cast<int64_t>(stopwatch.seconds() * 1e6);
+        if (!path.back()->advance(std::max(left_us, poll))) return false;
+        path.pop_back();
     }
 }
 
@@ -131,6 +190,7 @@ bool Work::advance(int64_t wait_us)
     if (!lock && (wait_us <= 0 || !lock.try_lock_for(std::chrono::microseconds(wait_us))))
         return done_;
     if (done_) return true;
+    if (gate_ && !is_gate_open_) open_gate();
     apply_timeout();
     int finished;
     const hk_status status = wait_us == poll ? hk_test(&request, &finished)
@@ -158,23 +218,29 @@ bool Work::wait_until(Stopwatch &stopwatch, double seconds)
     }
 }
 
-// Sets the timeout of a send or receive, or of those that this Work stands for. If another thread
+// Sets the timeout of a send or receive, and of those that this Work follows. If another thread
 // has the request, the next one to get it applies the timeout.
 void Work::set_timeout(uint64_t timeout_us)
 {
-    if (is_point_to_point()) {
-        new_timeout_us_ = timeout_us;
-        if (const std::unique_lock lock(request_mutex_, std::try_to_lock); lock) apply_timeout();
-    } else if (opType_ == c10d::OpType::COALESCED) {
-        const std::lock_guard lock(mutex_);
-        for (const WorkPtr &member : predecessors_)
-            member->set_timeout(timeout_us);
+    std::vector<WorkPtr> found;
+    std::set<const Work *> seen;
+    for (size_t i = 0; i <= found.size(); i++) {
+        Work &work = i ? *found[i - 1] : *this;
+        if (work.is_point_to_point()) {
+            work.new_timeout_us_ = timeout_us;
+            const std::unique_lock lock(work.request_mutex_, std::try_to_lock);
+            if (lock) work.apply_timeout();
+        }
+        if (!work.has_predecessors_) continue;
+        const std::lock_guard lock(work.mutex_);
+        for (const WorkPtr &earlier : work.predecessors_)
+            if (seen.insert(earlier.get()).second) found.push_back(earlier);
     }
 }
 
 void Work::apply_timeout()
 {
-    if (new_timeout_us_) hk_request_set_timeout(request, new_timeout_us_.exchange(0));
+    if (request && new_timeout_us_) hk_request_set_timeout(request, new_timeout_us_.exchange(0));
 }
 
 // As in Gloo, a send or receive has no timeout until it is waited for, and a timeout given to the

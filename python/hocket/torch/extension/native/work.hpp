@@ -28,11 +28,11 @@ void check_signals();
 class Work final : public c10d::Work {
   public:
     Work(std::shared_ptr<Communicator>, c10d::OpType, std::vector<at::Tensor> outputs);
+    ~Work() override { hk_event_destroy(gate_); }
 
     // The issuing thread fills these in before start().
     Buffers buffers;
-    c10::SmallVector<MemoryAccess, 2> accesses; // those that later calls may have to wait for
-    bool is_coalesced_call = false;
+    MemoryAccesses accesses; // those that later calls may have to follow
     hk_request *request = nullptr;
     int source = -1; // of a receive
     // The form of the future's value. Gloo's differs from a plain list of the outputs.
@@ -47,6 +47,13 @@ class Work final : public c10d::Work {
 
     // Makes it complete only when these are, the oldest of which is first. Call it before start().
     void follow(std::vector<WorkPtr>);
+    // Adds one of those.
+    void follow(const WorkPtr &);
+    // Keeps the operation from starting until they are complete. Its inputs are only copied then.
+    void close_gate();
+    bool is_gated() const { return gate_ != nullptr; }
+    // Call it right before a gated operation is issued with these options.
+    void use_gate(hk_options &);
     // Call it once `request` has been issued, or has already succeeded and is NULL.
     void start();
     // Replaces start() for an operation without a request, which resolve() completes.
@@ -57,7 +64,7 @@ class Work final : public c10d::Work {
     {
         return !is_point_to_point() && opType_ != c10d::OpType::COALESCED;
     }
-    // Returns whether some output is written only when a thread notices the operation's end.
+    // Returns whether it starts, or some output is written, only when a thread tests it.
     bool needs_copy_back() const { return needs_copy_back_; }
     // Makes progress without waiting. Returns whether it is complete.
     bool test() { return advance(poll); }
@@ -94,7 +101,9 @@ class Work final : public c10d::Work {
 
     WorkPtr self() { return WorkPtr::reclaim_copy(this); }
     bool advance(int64_t wait_us);
+    WorkPtr unfinished_predecessor();
     bool advance_predecessors(int64_t wait_us);
+    void open_gate(); // request_mutex_ is held
     bool spin();
     void settle(hk_status);
     void set_timeout(uint64_t timeout_us);
@@ -111,6 +120,8 @@ class Work final : public c10d::Work {
     std::exception_ptr error_; // constant once done_ is set
     std::atomic<bool> done_{false};
     std::atomic<uint64_t> new_timeout_us_{0}; // not yet applied to `request`; 0: none
+    hk_event *gate_ = nullptr;
+    bool is_gate_open_ = false; // under request_mutex_
     bool has_predecessors_ = false;
     bool is_deferred_ = false;
     bool needs_copy_back_ = false;
