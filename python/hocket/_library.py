@@ -21,7 +21,8 @@ from . import _errors, _threads
 WAIT_EXPIRED = _errors.WaitExpired.status
 FROM_START = 1  # hk_timeout_from
 SYNC_ROOTED, NO_SELF_SENDS = 1, 2  # of hk_comm_set_flags
-OWN_EVENTS, PAIRWISE_TYPES, ORIGINS = 0x10000, 0x20000, 0x40000  # unstable/flags.h
+# Of unstable/flags.h.
+OWN_EVENTS, PAIRWISE_TYPES, ORIGINS, NO_DEFAULT_STREAM = 0x10000, 0x20000, 0x40000, 0x80000
 ORIGIN_SHIFT = 20
 
 

@@ -87,6 +87,10 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     /* Managed memory suits both the CPU and any GPU. It is staged if the call names a stream. */
     const bool some_host = (send && is_host_memory(&in)) || (recv && is_host_memory(&out));
     where->host_access = !in_device && !out_device && (some_host || !stream);
+    if (where->host_access && !stream && (comm->tasks.flags & HK_TOOL_NO_DEFAULT_STREAM)) {
+        *where = (hki_location){.gpu = HKI_HOST};
+        return HK_OK;
+    }
     if (where->host_access) {
         hki_gpu_locate_stream(stream, where);
         return HK_OK;

@@ -19,7 +19,7 @@ BYTES = 4096
 DELAY_US = 50_000
 
 
-def filled_late():
+def filled_late(delay_us=DELAY_US):
     """Returns pinned memory that the default stream is about to fill with ones."""
     cuda = ctypes.CDLL(str(find().resolve().parent / "mock_cuda" / "libcuda.so.1"))
     context, host, device, size = c_void_p(), c_void_p(), c_uint64(), c_size_t(BYTES)
@@ -27,7 +27,7 @@ def filled_late():
     assert not (cuda.cuCtxSetCurrent(context) or cuda.cuMemAllocHost_v2(byref(host), size))
     assert not cuda.cuMemAlloc_v2(byref(device), size)
     ctypes.memset(host, 0, BYTES)
-    assert not cuda.mock_cuda_set_delay(None, c_uint64(DELAY_US))
+    assert not cuda.mock_cuda_set_delay(None, c_uint64(delay_us))
     assert not cuda.cuMemsetD8Async(device, 1, size, None)
     assert not cuda.cuMemcpyDtoHAsync_v2(host, device, size, None)
     return np.frombuffer((ctypes.c_uint8 * BYTES).from_address(host.value), "u1")
@@ -42,11 +42,9 @@ def test_numpy(tmp_path):
     run(2, tmp_path, with_numpy)
 
 
-def with_torch(rank, ranks, place, name, backend):
+def with_torch(rank, ranks, place, backend):
     os.environ["HOCKET_TORCH_BACKEND"] = backend
-    if name == "gloo":
-        hocket.torch.replace("gloo")
-    dist.init_process_group(name, f"file://{place}", world_size=ranks, rank=rank)
+    dist.init_process_group("hocket", f"file://{place}", world_size=ranks, rank=rank)
     x = torch.from_numpy(filled_late())
     dist.all_reduce(x)
     assert (x == 2).all()
@@ -57,6 +55,20 @@ def with_torch(rank, ranks, place, name, backend):
 
 
 @pytest.mark.parametrize("backend", ["native", "python"])
-@pytest.mark.parametrize("name", ["hocket", "gloo"])
-def test_torch(tmp_path, name, backend):
-    run(2, tmp_path, with_torch, name, backend)
+def test_torch(tmp_path, backend):
+    run(2, tmp_path, with_torch, backend)
+
+
+def beside_a_blocked_stream(rank, ranks, place, backend):
+    os.environ["HOCKET_TORCH_BACKEND"] = backend
+    hocket.torch.replace("gloo")
+    dist.init_process_group("gloo", f"file://{place}", world_size=ranks, rank=rank)
+    x = torch.from_numpy(filled_late(delay_us=3600 * 10**6)).fill_(3)
+    dist.all_reduce(x)
+    assert (x == 6).all()
+    dist.destroy_process_group()
+
+
+@pytest.mark.parametrize("backend", ["native", "python"])
+def test_gloos_replacement_waits_for_no_stream(tmp_path, backend):
+    run(2, tmp_path, beside_a_blocked_stream, backend)

@@ -15,7 +15,11 @@
  * ahead matches no call from another callback than its own. */
 #define HK_TOOL_ORIGINS 0x40000U
 #define HK_TOOL_ORIGIN_SHIFT 20
+/* A call on pinned or managed memory waits only for a stream that it names. A kernel on the default
+ * stream, such as NCCL's, may be waiting for a rank that first needs this call. */
+#define HK_TOOL_NO_DEFAULT_STREAM 0x80000U
 
-#define HK_TOOL_FLAGS (HK_TOOL_OWN_EVENTS | HK_TOOL_PAIRWISE_TYPES | HK_TOOL_ORIGINS)
+#define HK_TOOL_FLAGS                                                                              \
+    (HK_TOOL_OWN_EVENTS | HK_TOOL_PAIRWISE_TYPES | HK_TOOL_ORIGINS | HK_TOOL_NO_DEFAULT_STREAM)
 
 #endif

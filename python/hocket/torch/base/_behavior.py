@@ -5,7 +5,14 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ..._library import NO_SELF_SENDS, ORIGINS, OWN_EVENTS, PAIRWISE_TYPES, SYNC_ROOTED
+from ..._library import (
+    NO_DEFAULT_STREAM,
+    NO_SELF_SENDS,
+    ORIGINS,
+    OWN_EVENTS,
+    PAIRWISE_TYPES,
+    SYNC_ROOTED,
+)
 
 
 class Behavior(NamedTuple):
@@ -43,7 +50,7 @@ GLOO = Behavior(
     reads_gloo_variables=True,
     falls_back_to_gloo=True,
     new_group_waits=True,
-    flags=HOCKET.flags | SYNC_ROOTED | NO_SELF_SENDS | PAIRWISE_TYPES,
+    flags=HOCKET.flags | SYNC_ROOTED | NO_SELF_SENDS | PAIRWISE_TYPES | NO_DEFAULT_STREAM,
     short_messages=True,
     untyped_empty_tensors=True,
     optional_splits=True,
