@@ -58,12 +58,6 @@ static hk_status different_places(hk_comm *comm, const char *call, const hki_loc
                      call, send, recv);
 }
 
-/* The program may have pinned a remembered address since. */
-static void forget(hk_comm *comm, const void *at)
-{
-    *hki_device_slot(&comm->engine->device, at) = NULL;
-}
-
 hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const void *recv,
                             const hk_options *o, hki_location *where)
 {
@@ -72,10 +66,7 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     hki_location in;
     hki_location out;
     void *stream = o ? o->stream : NULL;
-    if (stream) {
-        forget(comm, send);
-        forget(comm, recv);
-    }
+    if (stream) hki_device_find_driver(&comm->engine->device);
     hk_status status = locate(comm, call, p2p ? "buf" : "send", send, &in);
     out = in;
     if (!status && recv != send) status = locate(comm, call, p2p ? "buf" : "recv", recv, &out);

@@ -7,7 +7,6 @@
 
 #include <dlfcn.h>
 #include <link.h>
-#include <unistd.h>
 
 /* Of cuda.h: attributes of a pointer, and what they say. */
 enum { CONTEXT = 1, MEMORY_TYPE = 2, IS_MANAGED = 8, DEVICE_ORDINAL = 9 };
@@ -28,8 +27,9 @@ static int is_driver(struct dl_phdr_info *library, size_t size, void *arg)
     return strstr(library->dlpi_name, "/libcuda.so") ? DRIVER : NO_DRIVER;
 }
 
-static void find_driver(hki_device *d)
+void hki_device_find_driver(hki_device *d)
 {
+    if (d->get_attributes) return;
     look l = {.before = d->loads, .now = d->loads};
     const int found = dl_iterate_phdr(is_driver, &l);
     d->loads = l.now;
@@ -37,11 +37,7 @@ static void find_driver(hki_device *d)
     /* It stays loaded from now on, as its functions are called from here. */
     void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
     if (driver) *(void **)&d->get_attributes = dlsym(driver, "cuPointerGetAttributes");
-    if (!d->get_attributes) return;
-    memset(d->host, 0, sizeof d->host);
-    hki_mapping heap;
-    const bool has_heap = hki_mapping_at(-1, (const uint8_t *)sbrk(0) - 1, &heap) && heap.plain;
-    d->heap = has_heap ? heap.start : UINTPTR_MAX;
+    if (d->get_attributes) memset(d->host, 0, sizeof d->host);
 }
 
 typedef struct answer {
@@ -49,17 +45,19 @@ typedef struct answer {
     int device;
     void *context;
     int error;
+    bool lasts; /* no driver that could own the address is loaded */
 } answer;
 
-/* All zero where there is no driver, the program has not initialized it, or it does not know. */
+/* Names no memory where there is no driver, the program has not initialized it, or it does not know. */
 static answer ask_driver(const hki_device *d, const void *at)
 {
     answer a = {0};
     const int which[] = {MEMORY_TYPE, IS_MANAGED, DEVICE_ORDINAL, CONTEXT};
     void *values[] = {&a.type, &a.managed, &a.device, &a.context};
-    if (!d->get_attributes) return a;
+    if (!d->get_attributes) return (answer){.lasts = true};
     const int error = d->get_attributes(HKI_COUNT(which), which, values, (uintptr_t)at);
-    if (error == NOT_INITIALIZED || error == STUB_LIBRARY) return (answer){0};
+    if (error == NOT_INITIALIZED || error == STUB_LIBRARY)
+        return (answer){.lasts = error == STUB_LIBRARY};
     return error ? (answer){.error = error} : a;
 }
 
@@ -70,27 +68,17 @@ static bool is_unreadable(const void *at)
     return hki_mapping_at(-1, at, &mapping) && !mapping.readable;
 }
 
-static bool is_in_heap(const hki_device *d, const void *at)
-{
-    return (uintptr_t)at >= d->heap && at < sbrk(0);
-}
-
 hki_location hki_device_locate(hki_device *d, const void *at)
 {
     const hki_location host = {.gpu = HKI_HOST};
     if (*hki_device_slot(d, at) == at) return host;
-    if (!d->get_attributes) find_driver(d);
-    const bool lasts = !d->get_attributes || is_in_heap(d, at);
+    hki_device_find_driver(d);
     const answer a = ask_driver(d, at);
-    if (a.error) return !lasts && is_unreadable(at) ? (hki_location){.error = a.error} : host;
+    if (a.error) return is_unreadable(at) ? (hki_location){.error = a.error} : host;
     const bool pinned = a.type == TYPE_HOST && !a.managed;
     if (a.type != TYPE_DEVICE && !a.managed && !pinned) {
-        if (lasts) *hki_device_slot(d, at) = at;
+        if (a.lasts) *hki_device_slot(d, at) = at;
         return host;
-    }
-    if (lasts) { /* this program may pin any other part of its heap too */
-        d->heap = UINTPTR_MAX;
-        memset(d->host, 0, sizeof d->host);
     }
     return (hki_location){
         .gpu = a.device, .managed = a.managed, .pinned = pinned, .context = a.context};
@@ -98,14 +86,13 @@ hki_location hki_device_locate(hki_device *d, const void *at)
 
 int hki_device_of(hki_device *d, const void *at)
 {
-    if (d->get_attributes && is_in_heap(d, at)) return HKI_HOST;
     const hki_location where = hki_device_locate(d, at);
     return hki_is_device_memory(&where) ? where.gpu : HKI_HOST;
 }
 
 bool hki_device_pinned(hki_device *d, const void *at)
 {
-    if (!d->get_attributes) find_driver(d);
+    hki_device_find_driver(d);
     const answer a = ask_driver(d, at);
     return a.type == TYPE_HOST && !a.managed;
 }

@@ -7,10 +7,10 @@
  * brings an address that is not remembered; calls that repeat their addresses do not pay for that.
  * Callers hold the lock that guards their hki_device.
  *
- * Only addresses in the heap are cached, and none once the program is seen to pin heap memory.
- * Pinned memory cannot be registered: the GPU would keep the old pages. Limits: other addresses
- * cost a query per call, and one cached before the driver loaded crashes if a GPU reuses it. If a
- * cached address is pinned later, only a call that names a stream finds out. */
+ * With a driver, no address is cached, since the program may pin it or a GPU may reuse it.
+ * Pinned memory cannot be registered: the GPU would keep the old pages. Limit: an address that was
+ * cached before the driver loaded stays cached until a call brings another one or names a stream.
+ */
 #ifndef HKI_DEVICE_H
 #define HKI_DEVICE_H
 
@@ -20,12 +20,10 @@
 #define HKI_HOST_ADDRESSES_LOG2 6
 
 typedef struct hki_device {
-    /* Known to be host memory, each where its hash says. Without a driver that is any address that
-     * was asked about. With one it is only the heap's: other memory may be unmapped, and the driver
-     * may then use its addresses for a GPU. */
+    /* Known to be pageable, each where its hash says. Empty once a driver other than the stub is
+     * found. */
     const void *host[1 << HKI_HOST_ADDRESSES_LOG2];
     uint64_t loads; /* how many libraries had been loaded when a driver was last looked for */
-    uintptr_t heap; /* with a driver: the heap reaches from here to the program break */
     /* The driver's cuPointerGetAttributes; NULL: none was found. */
     int (*get_attributes)(unsigned n, const int *which, void **values, uint64_t at);
 } hki_device;
@@ -43,6 +41,9 @@ typedef struct hki_location {
     void *context; /* NULL: it belongs to none */
     int error;     /* of the driver, about memory that the CPU cannot read; `gpu` is 0 then */
 } hki_location;
+
+/* Looks for a driver that was loaded since, and empties the cache if there is one. */
+void hki_device_find_driver(hki_device *);
 
 hki_location hki_device_locate(hki_device *, const void *at);
 

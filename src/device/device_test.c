@@ -75,16 +75,12 @@ static void test_kinds_of_memory(void **state)
     }
 }
 
-/* The heap can never become a GPU's. Other memory can, so the driver is asked each time. */
-static void test_only_the_heap_is_remembered(void **state)
+/* The program may pin any memory between two calls. */
+static void test_no_address_is_cached(void **state)
 {
-    const void *mapped = pages();
     const uint64_t before = cuda.mock_cuda_read_counters().pointer_queries;
     for (int i = 0; i < 3; i++)
-        assert_int_equal(hki_device_of(&device, heap), HKI_HOST);
-    assert_int_equal(cuda.mock_cuda_read_counters().pointer_queries, before);
-    for (int i = 0; i < 3; i++)
-        assert_int_equal(hki_device_of(&device, mapped), HKI_HOST);
+        assert_true(hki_device_is_pageable(&device, heap));
     assert_int_equal(cuda.mock_cuda_read_counters().pointer_queries, before + 3);
 }
 
@@ -94,6 +90,7 @@ static void test_stub_has_only_host_memory(void **state)
     const void *unreadable = gpu_memory();
     cuda.mock_cuda_fail(1, CUDA_ERROR_STUB_LIBRARY, false);
     assert_int_equal(hki_device_of(&device, unreadable), HKI_HOST);
+    unreadable = gpu_memory(); /* the stub's answer is cached */
     cuda.mock_cuda_fail(1, CUDA_ERROR_UNKNOWN, false);
     assert_int_equal(hki_device_locate(&device, unreadable).error, CUDA_ERROR_UNKNOWN);
 }
@@ -104,7 +101,7 @@ int main(void)
         cmocka_unit_test(test_without_driver),
         cmocka_unit_test(test_driver_is_loaded_late),
         cmocka_unit_test(test_kinds_of_memory),
-        cmocka_unit_test(test_only_the_heap_is_remembered),
+        cmocka_unit_test(test_no_address_is_cached),
         cmocka_unit_test(test_stub_has_only_host_memory),
     };
     heap = sbrk(BYTES);

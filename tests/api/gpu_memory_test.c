@@ -180,19 +180,6 @@ static void address_used_again(void)
     MUST(hk_comm_destroy(comm) == HK_OK);
 }
 
-/* The heap can never become a GPU's: the driver is asked only once whether it is pinned. */
-static void heap_is_known(void)
-{
-    start_gpu();
-    hk_comm *comm = alone();
-    int32_t *x = sbrk(BYTES); /* as malloc gets it for small blocks, in the first thread */
-    const uint64_t before = cuda.mock_cuda_read_counters().pointer_queries;
-    for (int i = 0; i < 3; i++)
-        reduces(comm, x);
-    MUST(cuda.mock_cuda_read_counters().pointer_queries == before + 1);
-    MUST(hk_comm_destroy(comm) == HK_OK);
-}
-
 /* To share memory with peers is to move its pages, and a GPU would go on with the old ones. */
 static void pinned_pages_stay(void)
 {
@@ -218,7 +205,6 @@ CASE(host_memory)
 CASE(driver_fails)
 CASE(no_driver)
 CASE(address_used_again)
-CASE(heap_is_known)
 CASE(pinned_pages_stay)
 
 int main(void)
@@ -226,7 +212,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_late_driver),        cmocka_unit_test(test_host_memory),
         cmocka_unit_test(test_driver_fails),       cmocka_unit_test(test_no_driver),
-        cmocka_unit_test(test_address_used_again), cmocka_unit_test(test_heap_is_known),
+        cmocka_unit_test(test_address_used_again),
         cmocka_unit_test(test_pinned_pages_stay),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

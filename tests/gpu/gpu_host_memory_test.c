@@ -99,19 +99,20 @@ static void test_calls_follow_their_stream(void **state)
 
 static void pin_after_first_call(gpu_rank *r)
 {
-    uint8_t *x = memset(aligned_alloc(BYTES, BYTES), 0, BYTES);
+    uint8_t *x = sbrk(2 * (intptr_t)BYTES); /* in the heap, whatever malloc would choose */
+    x = memset(x + (-(uintptr_t)x % BYTES), 0, BYTES);
     call(r, REDUCE, x, 0, NULL);
     GPU_CUDA(r, cuda.cuMemHostRegister(x, BYTES, 0));
     for (uint8_t value = 1; value <= 2; value++) {
-        fill_late(r, REGISTERED, x, value, value == 1 ? r->stream : NULL);
-        call(r, REDUCE, x, 0, value == 1 ? &r->options : NULL);
+        fill_late(r, REGISTERED, x, value, value == 2 ? r->stream : NULL);
+        call(r, REDUCE, x, 0, value == 2 ? &r->options : NULL);
         GPU_CUDA(r, cuda.cuCtxSynchronize());
         GPU_CHECK(r, x[0] == 2 * value);
     }
-    release(r, REGISTERED, x);
+    GPU_CUDA(r, cuda.cuMemHostUnregister(x));
 }
 
-static void test_remembered_address_is_pinned(void **state)
+static void test_used_heap_address_is_pinned(void **state)
 {
     gpu_run((gpu_job){pin_after_first_call, .ranks = 2, .processes = true,
                       .caller_delay_us = LONG_DELAY_US});
@@ -143,7 +144,7 @@ int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_calls_follow_their_stream),
-        cmocka_unit_test(test_remembered_address_is_pinned),
+        cmocka_unit_test(test_used_heap_address_is_pinned),
         cmocka_unit_test(test_local_sgd_follows_default_stream),
     };
     if (argc > 1) cmocka_set_test_filter(argv[1]);
