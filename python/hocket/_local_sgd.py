@@ -21,13 +21,12 @@ from typing import Any, NamedTuple
 from . import _arrays, _errors
 from ._comm import Comm
 from ._replacement import (
-    LOAD,
-    SHRINKAGE,
-    UNSEEN,
+    MIN_WEIGHTS,
     Evidence,
     ReplacementDetector,
     find_partial_load,
     sampled_elements,
+    sampled_parameters,
 )
 from ._state_version import check_version
 
@@ -112,37 +111,38 @@ class Meetings(ABC):
 
     def _start_detection(self, copied: bool = False, marks: int = 0) -> None:
         """Takes the present state as the reference for detecting replaced weights."""
-        start = self._take([self._like(x, p) for x, p in zip(self._start, self._parameters())])
+        parameters = self._parameters()
+        sampled = sampled_parameters(len(parameters))
+        start = self._take([self._like(self._start[i], parameters[i]) for i in sampled])
         sample = self._sample() if self._since else start
         self._detector = ReplacementDetector(sample, resumed=self._steps + self._since > 0)
-        self._detector.restore(marks, start, (self._steps, self._since) == (0, 1))
+        self._detector.restore(marks, start)
         self._copied = copied
         # Identifies weights that were saved between two synchronizations, where ranks differ.
-        self._loaded_hash = _hash(sample) if _hash(sample) != _hash(start) and not marks & 1 else 0
+        self._loaded_hash = self._hash_values() if sample != start and not marks & 1 else 0
 
-    def _sample(self) -> list[float]:
-        return self._take(self._parameters())
+    def _sample(self, arrays: list[Any] | None = None) -> list[float]:
+        arrays = arrays or self._parameters()
+        return self._take([arrays[i] for i in sampled_parameters(len(arrays))])
 
-    def _unsampled_change(self) -> int:
-        """Compares all elements, which is possible before the first step of an interval."""
-        change = UNSEEN
-        for start, new in zip(self._start, self._parameters() if not self._since else ()):
-            if start.shape == new.shape and ((old := self._like(start, new)) != new).any():
-                if ((abs(new) > abs(old)) | (new * old < 0)).any():
-                    return LOAD
-                if new.ndim != 2:  # an embedding shrinks the rows that a rank looks up
-                    change = SHRINKAGE
-        return change
+    def _hash_values(self) -> int:
+        """Covers all elements, since sparse updates can miss the sample."""
+        return _hash([(self._flat_f64(x) ** 2).sum().item() for x in self._parameters()])
 
-    def _outside_change(self, sample: list[float]) -> int:
-        return max(self._detector.classify(sample), self._unsampled_change())
+    def _is_unrelated(self, values: list[Any]) -> bool:
+        """Returns whether other weights of a similar size have taken the place of ``start``."""
+        old = new = common = count = 0.0
+        for a, b in zip(map(self._flat_f64, self._start), map(self._flat_f64, values)):
+            old, new = old + float((a * a).sum()), new + float((b * b).sum())
+            common, count = common + float((a * b).sum()), count + len(a)
+        return count >= MIN_WEIGHTS and 4 * common < old and new < 4 * old
 
     def _marks(self) -> int:
         """Returns what a saved state must record of weights that were replaced."""
         if not (self._since and self._detect_replacement):
             return 0
-        detector, sample = copy.deepcopy(self._detector), self._sample()
-        detector.end_outside_of_step(sample, detector.classify(sample))
+        detector = copy.deepcopy(self._detector)
+        detector.end_outside_of_step(self._sample())
         return detector.marks()
 
     def reset(self) -> None:
@@ -172,8 +172,7 @@ class Meetings(ABC):
         So ranks may make different numbers of steps. In the average of a meeting, only ranks count
         that have made a step since the last one.
         """
-        sample = self._sample()
-        self._detector.end_outside_of_step(sample, self._outside_change(sample))
+        self._detector.end_outside_of_step(self._sample())
         while not self._meet(True):
             pass
 
@@ -181,8 +180,10 @@ class Meetings(ABC):
         """Have all ranks ended?"""
         values = self._values()
         mine = self._report(values, ended)
+        suspect = self._detect_replacement and not mine.reassigned and self._detector.replaced()
+        seen = self._detector.evidence(suspect and self._is_unrelated(values))
         try:
-            rows = self._tell([float(x) for x in (*mine, *self._detector.evidence())])
+            rows = self._tell([float(x) for x in (*mine, *seen)])
         except _errors.Invalid:
             raise
         except RuntimeError as e:
@@ -233,8 +234,8 @@ class Meetings(ABC):
             idle_steps=detector.idle_steps if idle else 0,
             untrained_copy=idle and self._copied and not detector.saw_training,
             loaded_hash=self._loaded_hash,
-            start_hash=_hash(self._take(self._start)),
-            values_hash=_hash(sample),
+            start_hash=_hash(self._sample(self._start)),
+            values_hash=self._hash_values() if self._loaded_hash else _hash(sample),
         )
 
     def _check_states(self, told: list[_Report]) -> None:
@@ -263,11 +264,7 @@ class Meetings(ABC):
                     "each rank, or when step() returns True. To continue from this state, call "
                     "LocalSGD.reset() on all ranks"
                 )
-        for rank, report in enumerate(told):
-            if active and not report.since:  # it has missed what the others do in each step
-                outside = evidence[rank].outside if evidence[rank].outside >= SHRINKAGE else UNSEEN
-                evidence[rank] = evidence[rank]._replace(outside=outside, longest=-1)
-        found = find_partial_load(evidence)
+        found = find_partial_load(evidence, [report.since for report in told])
         # Before finish(), all may have loaded the weights of one rank, which sees no change.
         if found and not (are_equal and active and all(report.ended for report in told)):
             raise _errors.Invalid(

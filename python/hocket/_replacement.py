@@ -5,7 +5,7 @@ A change is *large* if half of the sample moves by more than 10 %. A large step 
 as long as every other recent step counts as a replacement, as in src/train/replacement.c. With
 PyTorch, the change between two steps is measured separately and needs less evidence.
 
-Ranks then compare their Evidence, to find weights that only some of them have loaded.
+That only warns. replacement.c explains the stricter rules of find_partial_load, which ends a job.
 """
 
 from __future__ import annotations
@@ -14,44 +14,56 @@ import math
 from collections.abc import Sequence
 from typing import NamedTuple
 
+MAX_PARAMETERS = 32
 PER_PARAMETER = 16
 RATIO = 10
 NEAR_ZERO = 0.03  # of the mean magnitude of the sample
 DECAY = 0.9  # of the reference distance, per synchronization
 MAX_OUTLIERS = 2  # later ones raise the reference, so that bursty training is left alone
 UNKNOWN = -1.0
-MIN_STEPS = 4  # of another rank, before a step that is not large can count as a load
-HABIT = 2  # intervals with a change outside of steps, after which it is part of training
-
-# What has changed the weights outside of a step. Ranks that are two levels apart disagree.
-UNSEEN, NOTHING, CONSTRAINT, SHRINKAGE, LOAD = range(-1, 4)
+LOAD_RATIO = 4  # of a load to recent steps
+FIRST_RATIO = 1000  # of a first step that counts as a load, to all other steps
+MIN_STEPS = 8  # of a rank, before they can show that
+MIN_WEIGHTS = 256  # fewer can seem unrelated to the old ones by chance
+ROUNDING = 1e-6  # of the sample's length
 
 
 class Evidence(NamedTuple):
-    """What a rank has seen since the last synchronization."""
+    """What a rank has seen. Ranks exchange it at each synchronization."""
 
-    outside: float
     replaced: float
-    longest: float  # its longest step
-    jump: float  # the same if the rank's other steps cannot explain it, or else 0
-    is_large: float
-    limit: float  # the longest step of another rank that this rank's steps can explain
-    large_limit: float  # the same, for a large step
+    unrelated: float  # the weights were replaced, and little of the old ones is left
+    load: float  # the longest change outside of a step that training does not explain, or 0
+    change: float  # decaying maximum of all changes, including steps
+    first: float  # the first step, if it may contain a load, or 0
+    later: float  # the longest step after it
+    limit: float  # the longest first step of another rank that this rank's steps can explain
 
 
-def find_partial_load(ranks: Sequence[Evidence]) -> tuple[int, int] | None:
-    """Returns a rank that has loaded other weights and one that has not, if there are both."""
-    seen = [r for r, own in enumerate(ranks) if own.outside != UNSEEN]
-    if seen:
-        most, least = (pick(seen, key=lambda r: ranks[r].outside) for pick in (max, min))
-        if ranks[most].outside - ranks[least].outside >= 2:
-            return most, least
-    top = max(ranks, key=lambda own: own.jump)
-    rest = [r for r, own in enumerate(ranks) if 0 <= RATIO * own.longest < top.jump]
-    limits = [ranks[r].large_limit if top.is_large else ranks[r].limit for r in rest]
-    if rest and max(limits) < top.jump and (max(limits) > 0 or top.replaced):
-        return ranks.index(top), rest[0]
+def find_partial_load(ranks: Sequence[Evidence], steps: Sequence[float]) -> tuple[int, int] | None:
+    """Returns a rank that has loaded other weights and one that has not, if there are both.
+
+    A rank with fewer ``steps`` in this interval may have missed what all ranks do.
+    """
+    later = max(own.later for own in ranks)
+    for loaded, own in enumerate(ranks):
+        load = max(own.load, own.change if own.unrelated else 0)
+        first = own.first if own.first > FIRST_RATIO * later else 0
+        for kept, other in enumerate(ranks if load or first else ()):
+            is_still = not other.replaced and LOAD_RATIO * other.change < load
+            if (
+                kept != loaded
+                and steps[kept] >= steps[loaded]
+                and (is_still or other.limit < first)
+            ):
+                return loaded, kept
     return None
+
+
+def sampled_parameters(count: int) -> list[int]:
+    """Returns evenly spaced indices, including the first and the last."""
+    n = min(count, MAX_PARAMETERS)
+    return [k * (count - 1) // max(n - 1, 1) for k in range(n)]
 
 
 def sampled_elements(count: int) -> list[int]:
@@ -81,31 +93,8 @@ def _is_large(old: list[float], new: list[float]) -> bool:
 
 def _changes_whole_parameter(old: list[float], new: list[float]) -> bool:
     """Clipping, pruning and the renormalization of embeddings change only some elements."""
-    changed = [a != b for a, b in zip(old, new)]
+    changed = [a != b != 0 for a, b in zip(old, new)]
     return any(all(changed[i : i + PER_PARAMETER]) for i in range(0, len(changed), PER_PARAMETER))
-
-
-def _moves_toward(goal: list[float], old: list[float], new: list[float]) -> bool:
-    triples = zip(goal, old, new)
-    return all(not math.isfinite(a) or min(a, g) <= b <= max(a, g) for g, a, b in triples)
-
-
-def _outside_change(previous: list[float], old: list[float], new: list[float]) -> int:
-    """Classifies the change from ``old`` to ``new``. The last step began at ``previous``.
-
-    Clipping, pruning and renormalization move a parameter toward zero, or undo a part of that step.
-    """
-    if old == new or not len(previous) == len(old) == len(new):
-        return NOTHING
-    for at in range(0, len(old), PER_PARAMETER):
-        part = slice(at, at + PER_PARAMETER)
-        if old[part] != new[part] and not any(
-            _moves_toward(goal, old[part], new[part])
-            for goal in ([0.0] * PER_PARAMETER, previous[part])
-        ):
-            return LOAD
-    is_long = _distance(old, new) > 2 * _distance(previous, old)
-    return SHRINKAGE if is_long and _changes_whole_parameter(old, new) else CONSTRAINT
 
 
 class _Distances:
@@ -116,13 +105,8 @@ class _Distances:
         self.usual = usual  # decaying maximum, without outliers
         self._previous = UNKNOWN  # a change that recurs in each interval is part of training
         self._outliers = 0
-        self.count = 0  # of the changes that were not zero
-        self._shortest = self._previous_shortest = math.inf
 
     def add(self, distance: float) -> None:
-        if distance:
-            self.count += 1
-            self._shortest = min(self._shortest, distance)
         if math.isfinite(shorter := min(distance, self.longest)):
             self.usual = max(self.usual, shorter)
         self.longest = max(self.longest, distance)
@@ -131,21 +115,7 @@ class _Distances:
         reference = max(self.usual, self._previous)
         return self.longest == math.inf or 0 <= RATIO * reference < self.longest
 
-    def limit(self, is_large: bool, own: bool) -> float:
-        """Returns the longest plausible change. ``own``: it is to judge this rank's longest.
-
-        Few changes say little, and so do those whose lengths vary widely.
-        """
-        if not (is_large or own) and 0 < self.count < MIN_STEPS:
-            return math.inf
-        reference = max(self.usual, self._previous, 0)
-        spread = max(reference / min(self._shortest, self._previous_shortest), 1)
-        factor = RATIO * (1 + 100 / max(self.count - own, 1) ** 3)
-        longest = reference if own else max(reference, self.longest)
-        return factor * spread * (1 if is_large else 3) * longest
-
     def next_interval(self) -> None:
-        self._previous_shortest, self._shortest = self._shortest, math.inf
         excluded = self.longest == math.inf or (
             self.has_outlier() and self._outliers < MAX_OUTLIERS
         )
@@ -162,50 +132,40 @@ class ReplacementDetector:
         self.step_began = False
         self.idle_steps = 0  # consecutive steps without a backward pass or a change
         self.saw_training = False
+        self._resumed = resumed
         self._steps = _Distances(UNKNOWN)
         self._between = _Distances(UNKNOWN if resumed else 0.0)
         self._before_step = sample
         self._first_step = UNKNOWN
-        self._step_is_large = self._step_is_whole = self._between_is_whole = False
-        self._last_start = sample  # where the last step began
-        self.pending = UNSEEN  # the change before the current step, which may yet be undone
-        self._outside = UNSEEN
-        self._habit = 0
+        self._step_is_large = self._between_is_whole = False
+        self._last_step = UNKNOWN
         self._was_replaced = False  # before this state was saved
+        self._load = self._change = self._first = self._later = 0.0  # see Evidence
+        self._count, self._shortest = 0, math.inf  # of all steps
+        self._path = 0.0  # length of all steps of this interval
         self._jump = 0.0  # the longest large change between two steps of this interval
 
-    def begin_step(self, sample: list[float], change: int) -> None:
+    def begin_step(self, sample: list[float]) -> None:
         """Records the weights during backward, before the optimizer changes them."""
-        self._before_step, self.step_began, self.pending = sample, True, change
-
-    def classify(self, sample: list[float]) -> int:
-        """Returns what has changed the weights since the last step ended."""
-        return _outside_change(self._last_start, self.sample, sample)
-
-    def end_outside_of_step(self, sample: list[float], change: int) -> None:
-        """Records the weights where no step was announced, and how they have changed."""
-        if not self.step_began:
-            self._outside = max(self._outside, change)
-        if sample != self.sample:
-            self.end_step(sample)
+        self._before_step, self.step_began = sample, True
 
     def end_step(self, sample: list[float]) -> None:
         """Records the weights after the optimizer has changed them."""
         before = self._before_step if self.step_began else self.sample
         step = _distance(before, sample)
+        self._change = max(self._change, step, _distance(self.sample, before))
         # Backward saw temporary weights, such as noisy or averaged ones, which are gone again.
         if before != self.sample and 2 * (net := _distance(self.sample, sample)) < step:
-            before, step, self.pending = self.sample, net, NOTHING
-        self._outside, self.pending = max(self._outside, self.pending), UNSEEN
-        self._last_start = before
+            before, step = self.sample, net
         if step > self._steps.longest:
             self._step_is_large = _is_large(before, sample)
-            self._step_is_whole = _changes_whole_parameter(before, sample)
         if self._first_step == UNKNOWN:
             self._first_step = step
         # A program that begins with an empty step accumulates gradients. Such steps say nothing.
         if step or self._first_step:
             self._steps.add(step)
+        self._record_outside(before, step)
+        self._record_step(before, sample, step)
         if self.step_began:
             between = _distance(self.sample, before)
             if between > self._between.longest:
@@ -217,6 +177,31 @@ class ReplacementDetector:
         self.idle_steps = 0 if active else self.idle_steps + 1
         self.saw_training |= active
         self.sample, self.step_began = sample, False
+
+    def end_outside_of_step(self, sample: list[float]) -> None:
+        """Records the weights where no step was announced."""
+        if sample != self.sample:
+            if not self.step_began:
+                self._record_outside(sample, 0)
+            self.end_step(sample)
+
+    def _record_outside(self, sample: list[float], next_step: float) -> None:
+        """After an empty step, a change may be the update that it lacked."""
+        change = _distance(self.sample, sample)
+        step = max(next_step, self._steps.longest, self._steps.usual, self._path / 2)
+        explained = change <= LOAD_RATIO * step or change < ROUNDING * math.hypot(*sample)
+        if self._last_step and not explained and _changes_whole_parameter(self.sample, sample):
+            self._load = max(self._load, change)
+
+    def _record_step(self, before: list[float], sample: list[float], step: float) -> None:
+        if self._count or self.step_began or self._resumed:
+            self._later = max(self._later, step)
+        elif _changes_whole_parameter(before, sample):
+            self._first = step
+        if self._count < MIN_STEPS:  # weight decay alone says nothing about gradients
+            decays = all(abs(b) <= abs(a) for a, b in zip(before, sample))
+            self._shortest = min(self._shortest, 0 if decays else step)
+        self._count, self._last_step, self._path = self._count + 1, step, self._path + step
 
     def replaced(self) -> bool:
         """Returns whether the weights were probably replaced in this interval."""
@@ -232,44 +217,31 @@ class ReplacementDetector:
             )
         )
 
-    def _is_varied(self) -> bool:
-        return len(set(self.sample[:PER_PARAMETER])) == PER_PARAMETER
-
-    def evidence(self) -> Evidence:
-        steps, replaced = self._steps, self.replaced()
-        longest = max(steps.longest, self._between.longest, 0)
-        # Ordinary steps are large for a few weights near zero.
-        is_large = self._jump > 0 or self._step_is_large and (replaced or self._is_varied())
-        stands_out = self._step_is_whole and steps.longest > steps.limit(is_large, own=True)
+    def evidence(self, unrelated: bool) -> Evidence:
+        limit, longest = math.inf, max(self._first, self._later)
+        if self._count >= MIN_STEPS and 0 < self._shortest <= longest:
+            spread = longest / self._shortest
+            limit = FIRST_RATIO * spread * spread * longest
         return Evidence(
-            outside=self._outside if self._habit < HABIT else UNSEEN,
-            replaced=replaced,
-            longest=longest,
-            jump=longest if replaced or stands_out else 0,
-            is_large=is_large,
-            limit=steps.limit(False, own=False),
-            large_limit=steps.limit(True, own=False),
+            self.replaced(), unrelated, self._load, self._change, self._first, self._later, limit
         )
 
     def marks(self) -> int:
-        """Returns the evidence of a load in four bits, for a saved state. It is usually 0."""
-        own = self.evidence()
-        outside = int(own.outside) if own.outside >= SHRINKAGE else 0
-        has_jump = self._step_is_whole and self._steps.has_outlier()
-        return int(own.replaced) | has_jump << 1 | outside << 2
+        """Returns the evidence of a load in two bits, for a saved state. It is usually 0."""
+        return self.replaced() | (self._load > 0) << 1
 
-    def restore(self, marks: int, start: list[float], is_first_step: bool) -> None:
+    def restore(self, marks: int, start: list[float]) -> None:
         """Continues with that evidence. ``start`` is the sample of the last synchronization."""
-        if marks & 3 or is_first_step:  # which had no other to be compared with
-            sample, self.sample = self.sample, start
-            self.end_step(sample)
-        self._was_replaced, self._outside = bool(marks & 1), marks >> 2 or UNSEEN
+        self._change = _distance(start, self.sample) if marks else 0.0
+        self._was_replaced, self._load = bool(marks & 1), self._change if marks & 2 else 0.0
+        if self._resumed:  # the lengths of steps are not saved
+            self._path = _distance(start, self.sample)
 
     def next_interval(self, sample: list[float]) -> None:
         """Records the weights after a synchronization."""
         self._steps.next_interval()
         self._between.next_interval()
         self.sample, self.step_began = sample, False
-        self._habit += self._outside >= SHRINKAGE
-        self._last_start, self._outside, self.pending = sample, UNSEEN, UNSEEN
-        self._jump, self._was_replaced = 0.0, False
+        self._path = self._jump = self._load = 0.0
+        self._change = self._change * DECAY if self._change < math.inf else 0.0
+        self._was_replaced = False

@@ -23,6 +23,7 @@
 #include <math.h>
 
 enum { BLOCK = 256, HEAD = 32 };
+enum { MIN_WEIGHTS = 256 }; /* fewer can seem unrelated to the old ones by chance */
 enum { MARKS_SHIFT = 56 }; /* a saved `since` has the detector's marks in its top byte */
 #define MAGIC 0x31646773636f6c68u /* "hlocsgd1": the digit is the format version */
 
@@ -53,8 +54,8 @@ struct hk_local_sgd {
     uint64_t steps, since; /* until the last meeting, the same on all ranks; after it, here */
     hki_replacement replacement;
     hki_evidence *evidence; /* by rank */
-    /* Samples, in one piece of memory: before and after the last step, and the one just taken. */
-    double *previous, *last, *now;
+    /* Samples, in one piece of memory: of `start`, after the last step, and the newest. */
+    double *begin, *last, *now;
     size_t sampled;       /* elements of each */
     uint64_t loaded_hash; /* of weights that were saved between two synchronizations, or 0 */
     hki_location gpu;     /* of a parameter in managed or pinned memory */
@@ -180,54 +181,58 @@ static uint64_t hash_of(const hk_local_sgd *l, const double *s)
     return hki_hash_bytes(1, s, l->sampled * sizeof *s) | 1;
 }
 
+/* Covers all elements, since sparse updates can miss the sample. */
+static uint64_t hash_of_values(const hk_local_sgd *l)
+{
+    uint64_t hash = 1;
+    for (const hki_outer *p = l->params; p < l->params + l->n; p++)
+        if (p->count) hash = hki_hash_bytes(hash, p->values, p->count * hk_dtype_size(p->dtype));
+    return hash | 1;
+}
+
 static void start_interval(hk_local_sgd *l)
 {
+    sample(l, true, l->begin);
     sample(l, !l->since, l->last);
-    memcpy(l->previous, l->last, l->sampled * sizeof *l->last);
     l->loaded_hash = 0;
 }
 
 static void start_detection(hk_local_sgd *l, unsigned marks)
 {
     start_interval(l);
-    hki_replacement_init(&l->replacement);
-    sample(l, true, l->now);
-    const bool is_first_step = !l->steps && l->since == 1;
-    hki_replacement_restore(&l->replacement, marks, is_first_step, l->now, l->last, l->sampled);
-    if (hash_of(l, l->last) != hash_of(l, l->now) && !l->replacement.was_replaced)
-        l->loaded_hash = hash_of(l, l->last);
+    hki_replacement_init(&l->replacement, l->steps || l->since);
+    hki_replacement_restore(&l->replacement, marks, l->begin, l->last, l->sampled);
+    if (hash_of(l, l->last) != hash_of(l, l->begin) && !l->replacement.was_replaced)
+        l->loaded_hash = hash_of_values(l);
 }
 
 /* Makes `now` the sample after the last step. */
-static void advance(hk_local_sgd *l)
-{
-    memcpy(l->previous, l->last, l->sampled * sizeof *l->last);
-    memcpy(l->last, l->now, l->sampled * sizeof *l->last);
-}
+static void advance(hk_local_sgd *l) { memcpy(l->last, l->now, l->sampled * sizeof *l->last); }
 
-/* Compares all elements, which is possible before the first step of an interval. */
-static bool has_unsampled_load(const hk_local_sgd *l)
+/* Returns whether other weights of a similar size have taken the place of `start`. */
+static bool is_unrelated(const hk_local_sgd *l)
 {
-    double begin[BLOCK], now[BLOCK];
-    for (const hki_outer *p = l->params; !l->since && p < l->params + l->n; p++)
+    double a[BLOCK], b[BLOCK], old = 0, now = 0, common = 0;
+    size_t count = 0;
+    for (const hki_outer *p = l->params; p < l->params + l->n; count += p++->count)
         for (size_t at = 0, n; at < p->count; at += n) {
             n = hki_min(BLOCK, p->count - at);
-            get_begin(begin, l, p, at, n);
-            get(now, p->values, p->dtype, at, n);
-            if (hki_replacement_classify(begin, begin, now, n) == HKI_CHANGE_LOAD) return true;
+            get_begin(a, l, p, at, n);
+            get(b, p->values, p->dtype, at, n);
+            for (size_t i = 0; i < n; i++) {
+                old += a[i] * a[i];
+                now += b[i] * b[i];
+                common += a[i] * b[i];
+            }
         }
-    return false;
+    return count >= MIN_WEIGHTS && 4 * common < old && now < 4 * old;
 }
 
-/* Records in `r` what has changed since the last step. Returns whether the sample has. */
-static bool observe_outside_of_step(const hk_local_sgd *l, hki_replacement *r)
+/* Records in `r` what has changed since the last step. */
+static void observe_outside_of_step(const hk_local_sgd *l, hki_replacement *r)
 {
-    const hki_outside_change change = hki_replacement_classify(
-        l->previous, l->last, sample(l, false, l->now), l->sampled);
-    if (change > r->outside) r->outside = change;
-    if (has_unsampled_load(l)) r->outside = HKI_CHANGE_LOAD;
-    if (change != HKI_CHANGE_NONE) hki_replacement_step(r, l->last, l->now, l->sampled);
-    return change != HKI_CHANGE_NONE;
+    if (memcmp(l->last, sample(l, false, l->now), l->sampled * sizeof *l->last) != 0)
+        hki_replacement_outside(r, l->begin, l->last, l->now, l->sampled);
 }
 
 /* A kernel may still be updating the parameters. */
@@ -309,13 +314,9 @@ static hk_status check_loads(hk_local_sgd *l)
     bool equal = true, same_state = ranks > 1 && all[0].loaded_hash;
     int loaded, kept;
     for (int r = 0; r < ranks; r++) {
-        hki_evidence *e = &l->evidence[r];
-        *e = all[r].evidence;
+        l->evidence[r] = all[r].evidence;
         equal &= all[r].values_hash == all[0].values_hash;
         same_state &= all[r].loaded_hash == all[0].loaded_hash;
-        if (!l->active || all[r].since) continue;
-        e->longest = -1; /* it has missed what the others do in each step */
-        if (e->outside < HKI_CHANGE_SHRINKAGE) e->outside = HKI_CHANGE_UNSEEN;
     }
     /* Ranks that train on the same data do save the same state. */
     if (same_state && (!equal || all[0].values_hash == all[0].loaded_hash))
@@ -341,14 +342,13 @@ static hk_status compare(hk_local_sgd *l, bool ended)
 {
     hki_told *all = l->by_rank, *mine = &all[hk_comm_rank(l->comm)];
     *mine = (hki_told){.steps = l->steps, .since = l->since, .ended = ended};
-    mine->start_hash = hash_of(l, sample(l, true, l->now));
-    mine->values_hash = hash_of(l, sample(l, false, l->now));
-    mine->loaded_hash = l->detection_off ? 0 : l->loaded_hash;
-    mine->evidence = hki_replacement_evidence(&l->replacement);
-    if (l->detection_off) {
-        mine->evidence.outside = HKI_CHANGE_UNSEEN;
-        mine->evidence.replaced = false;
-        mine->evidence.jump = 0;
+    mine->start_hash = hash_of(l, l->begin);
+    mine->values_hash = l->loaded_hash ? hash_of_values(l) : hash_of(l, sample(l, false, l->now));
+    mine->evidence.change = mine->evidence.limit = HUGE_VAL;
+    if (!l->detection_off) {
+        const bool unrelated = hki_replacement_detected(&l->replacement) && is_unrelated(l);
+        mine->evidence = hki_replacement_evidence(&l->replacement, l->since, unrelated);
+        mine->loaded_hash = l->loaded_hash;
     }
     const hk_status status = hk_all_gather(mine, all, sizeof *all / 8, HK_U64, l->comm, NULL, NULL);
     if (status) return failed(l, status);
@@ -423,7 +423,8 @@ HK_API hk_status hk_local_sgd_finish(hk_local_sgd *l)
     if (!l) return hki_train_error(NULL, HK_INVALID, "hk_local_sgd_finish: l is NULL");
     hk_status status = follow_stream(l, "hk_local_sgd_finish");
     if (status) return status;
-    if (observe_outside_of_step(l, &l->replacement)) advance(l);
+    observe_outside_of_step(l, &l->replacement);
+    advance(l);
     do {
         status = meet(l, true);
     } while (!status && !l->all_ended);
@@ -486,10 +487,10 @@ static hk_status fill_in(hk_local_sgd *l, const hk_param *params, void *const *v
     l->differences = hki_alloc(n * sizeof *l->differences);
     l->by_rank = hki_alloc((size_t)hk_comm_ranks(l->comm) * sizeof *l->by_rank);
     l->evidence = hki_alloc((size_t)hk_comm_ranks(l->comm) * sizeof *l->evidence);
-    l->previous = hki_alloc(3 * n * HKI_SAMPLE_PER_PARAM * sizeof *l->previous);
-    if (!l->params || !l->differences || !l->by_rank || !l->evidence || !l->previous)
+    l->begin = hki_alloc(3 * n * HKI_SAMPLE_PER_PARAM * sizeof *l->begin);
+    if (!l->params || !l->differences || !l->by_rank || !l->evidence || !l->begin)
         return HK_NO_MEMORY;
-    l->last = l->previous + n * HKI_SAMPLE_PER_PARAM;
+    l->last = l->begin + n * HKI_SAMPLE_PER_PARAM;
     l->now = l->last + n * HKI_SAMPLE_PER_PARAM;
     l->gpu.gpu = HKI_HOST;
     hki_device device = {0};
@@ -634,7 +635,7 @@ HK_API hk_status hk_local_sgd_free(hk_local_sgd *l)
     hki_free(l->differences);
     hki_free(l->by_rank);
     hki_free(l->evidence);
-    hki_free(l->previous);
+    hki_free(l->begin);
     hki_free(l->start);
     hki_free(l);
     return status;

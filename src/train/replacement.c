@@ -4,14 +4,18 @@
  * the weights. python/hocket/_replacement.py has the same rule. Lengths are kept squared here,
  * which avoids libm.
  *
- * If all ranks have replaced their weights, the next synchronization warns. Training then restarts
- * from the uncompressed average, without outer momentum. That rule misses a jump that is small or
- * recurs, and can mistake Lookahead for one. Only the outer momentum depends on it.
+ * The next synchronization then warns. Training restarts from the uncompressed average, without
+ * outer momentum. That rule misses a jump that is small or recurs, and can mistake Lookahead or a
+ * loss spike for one.
  *
- * If only some ranks have, the synchronization fails. A change that no step explains, as before
- * hk_local_sgd_finish, counts at any size. Otherwise a load is part of the next step, and shows
- * only if that step is far longer than all others, on this rank and on those that kept their
- * weights. PyTorch's LocalSGD also samples during backward, so it sees each change by itself. */
+ * The synchronization fails if only some ranks have loaded weights. A load looks like a part of the
+ * next step, and a loss spike can be of any length. So length alone is no evidence, but these are:
+ *
+ * - A whole parameter changed where no step was made, and further than the steps explain. C sees
+ *   that before hk_local_sgd_finish, and PyTorch's LocalSGD also before each backward pass.
+ * - After a replacement, the weights are unrelated to the old ones. A spike adds to those.
+ * - The very first step is FIRST_RATIO times as long as all later ones of all ranks, and another
+ *   rank's steps are steady. */
 #include "train/replacement.h"
 
 #include <math.h>
@@ -19,7 +23,9 @@
 enum {
     RATIO = 10,
     MAX_OUTLIERS = 2, /* later ones raise the reference, so that bursty training is left alone */
-    MIN_STEPS = 4,    /* of another rank, before a step that is not large can count as a load */
+    LOAD_RATIO = 4,   /* of a load to recent steps */
+    FIRST_RATIO = 1000,
+    MIN_STEPS = 8, /* of a rank, before they count as steady */
     UNKNOWN = -1
 };
 static const double decay = 0.9;      /* of the usual length, per synchronization */
@@ -56,22 +62,20 @@ static bool is_large(const double *old, const double *now, size_t n)
     return half_moved(old, now, n, 0) && half_moved(old, now, n, near_zero * mean);
 }
 
-static bool differ(double a, double b) { return islessgreater(a, b) || isunordered(a, b); }
-
 /* Clipping, pruning and the renormalization of embeddings change only some elements. */
 static bool changes_whole_parameter(const double *old, const double *now, size_t n)
 {
     size_t changed = 0;
     for (size_t i = 0; i < n && changed < HKI_SAMPLE_PER_PARAM; i++)
-        changed = (i % HKI_SAMPLE_PER_PARAM ? changed : 0) + differ(old[i], now[i]);
+        changed = (i % HKI_SAMPLE_PER_PARAM ? changed : 0) +
+                  (fabs(now[i]) > 0 && !(fabs(old[i] - now[i]) <= 0));
     return changed == HKI_SAMPLE_PER_PARAM;
 }
 
-static bool is_varied(const double *sample, size_t n)
+static bool only_decays(const double *old, const double *now, size_t n)
 {
-    for (size_t i = 0; i < hki_min(n, HKI_SAMPLE_PER_PARAM); i++)
-        for (size_t k = 0; k < i; k++)
-            if (!differ(sample[i], sample[k])) return false;
+    for (size_t i = 0; i < n; i++)
+        if (fabs(now[i]) > fabs(old[i])) return false;
     return true;
 }
 
@@ -87,30 +91,29 @@ static double squared_distance(const double *old, const double *now, size_t n)
     return isfinite(length) ? length : finite ? HUGE_VAL : 0;
 }
 
-void hki_replacement_init(hki_replacement *r)
+void hki_replacement_init(hki_replacement *r, bool resumed)
 {
     *r = (hki_replacement){.longest = UNKNOWN,
                            .previous = UNKNOWN,
                            .usual = UNKNOWN,
                            .first = UNKNOWN,
+                           .last = UNKNOWN,
                            .shortest = HUGE_VAL,
-                           .previous_shortest = HUGE_VAL,
-                           .outside = HKI_CHANGE_UNSEEN};
+                           .first_may_be_load = !resumed};
 }
 
 void hki_replacement_step(hki_replacement *r, const double *old, const double *now, size_t n)
 {
     const double length = squared_distance(old, now, n);
-    if (length > r->longest) {
-        r->large = isinf(length) || is_large(old, now, n);
-        r->whole = changes_whole_parameter(old, now, n);
-        r->varied = is_varied(now, n);
-    }
+    if (length > r->longest) r->large = isinf(length) || is_large(old, now, n);
+    if (!r->count) r->first_may_be_load &= changes_whole_parameter(old, now, n);
+    if (r->count || !r->first_may_be_load) r->later = larger(r->later, length);
+    if (r->count++ < MIN_STEPS)
+        r->shortest = only_decays(old, now, n) ? 0 : smaller(r->shortest, length);
+    r->last = length;
     if (r->first < 0) r->first = length;
     /* A program that begins with an empty step accumulates gradients. Such steps say nothing. */
     if (length <= 0 && r->first <= 0) return;
-    r->count += length > 0;
-    if (length > 0) r->shortest = smaller(r->shortest, length);
     const double shorter = smaller(length, r->longest);
     if (isfinite(shorter)) r->usual = larger(r->usual, shorter);
     r->longest = larger(r->longest, length);
@@ -123,100 +126,73 @@ void hki_replacement_next_interval(hki_replacement *r)
     r->usual = larger(r->usual * decay * decay, excluded ? UNKNOWN : r->longest);
     r->previous = r->longest;
     r->longest = UNKNOWN;
-    r->previous_shortest = r->shortest;
-    r->shortest = HUGE_VAL;
+    r->load = 0;
     r->was_replaced = false;
-    r->outside = HKI_CHANGE_UNSEEN;
 }
 
-static bool moves_toward(const double *goal, const double *old, const double *now, size_t n)
+void hki_replacement_outside(hki_replacement *r, const double *start, const double *old,
+                             const double *now, size_t n)
 {
-    for (size_t i = 0; i < n; i++)
-        if (isfinite(old[i]) &&
-            !(smaller(old[i], goal[i]) <= now[i] && now[i] <= larger(old[i], goal[i])))
-            return false;
-    return true;
+    const double change = squared_distance(old, now, n);
+    const double step = larger(larger(r->longest, r->usual), squared_distance(start, old, n) / 4);
+    const bool may_be_update = r->count && r->last <= 0; /* which the last step lacked */
+    if (!may_be_update && change > LOAD_RATIO * LOAD_RATIO * step &&
+        changes_whole_parameter(old, now, n))
+        r->load = larger(r->load, change);
+    hki_replacement_step(r, old, now, n);
 }
 
-/* Clipping, pruning and renormalization move a parameter toward zero, or undo part of the step. */
-hki_outside_change hki_replacement_classify(const double *previous, const double *old,
-                                            const double *now, size_t n)
+bool hki_replacement_detected(const hki_replacement *r)
 {
-    if (!memcmp(old, now, n * sizeof *now)) return HKI_CHANGE_NONE;
-    static const double zeros[HKI_SAMPLE_PER_PARAM];
-    for (size_t at = 0; at < n; at += HKI_SAMPLE_PER_PARAM) {
-        const size_t part = hki_min(n - at, HKI_SAMPLE_PER_PARAM);
-        if (!moves_toward(zeros, old + at, now + at, part) &&
-            !moves_toward(previous + at, old + at, now + at, part))
-            return HKI_CHANGE_LOAD;
-    }
-    const bool is_long = squared_distance(old, now, n) > 4 * squared_distance(previous, old, n);
-    return is_long && changes_whole_parameter(old, now, n) ? HKI_CHANGE_SHRINKAGE
-                                                           : HKI_CHANGE_CONSTRAINT;
+    return r->was_replaced || (r->large && has_outlier(r));
 }
 
-/* Returns the longest plausible step. `own`: it is to judge this rank's longest. Few steps say
- * little, and so do those whose lengths vary widely. */
-static double limit(const hki_replacement *r, bool large, bool own)
+hki_evidence hki_replacement_evidence(const hki_replacement *r, uint64_t steps, bool unrelated)
 {
-    if (!large && !own && r->count && r->count < MIN_STEPS) return HUGE_VAL;
-    const double reference = larger(larger(r->usual, r->previous), 0);
-    const double spread = larger(reference / smaller(r->shortest, r->previous_shortest), 1);
-    const double steps = larger((double)r->count - own, 1);
-    const double factor = RATIO * (1 + 100 / (steps * steps * steps)) * (large ? 1 : 3);
-    return factor * factor * spread * (own ? reference : larger(reference, r->longest));
-}
-
-hki_evidence hki_replacement_evidence(const hki_replacement *r)
-{
-    const bool replaced = r->was_replaced || (r->large && has_outlier(r));
-    /* Ordinary steps are large for a few weights near zero. */
-    const bool large = r->large && (replaced || r->varied);
-    const bool stands_out = r->whole && r->longest > limit(r, large, true);
-    const double longest = larger(r->longest, 0);
-    return (hki_evidence){.outside = r->outside,
-                          .replaced = replaced,
-                          .large = large,
-                          .longest = longest,
-                          .jump = replaced || stands_out ? longest : 0,
-                          .limit = limit(r, false, false),
-                          .large_limit = limit(r, true, false)};
+    const double change = larger(larger(r->longest, r->usual), 0);
+    const double first = r->first_may_be_load ? r->first : 0;
+    const double longest = larger(first, r->later);
+    const bool has_gradients = r->count >= MIN_STEPS && r->shortest > 0;
+    const double spread = has_gradients ? longest / r->shortest : 0;
+    return (hki_evidence){
+        .steps = steps,
+        .replaced = hki_replacement_detected(r),
+        .load = unrelated ? change : r->load,
+        .change = change,
+        .first = first,
+        .later = r->later,
+        .limit = has_gradients ? spread * spread * longest * FIRST_RATIO * FIRST_RATIO : HUGE_VAL};
 }
 
 bool hki_replacement_find_partial_load(const hki_evidence *all, int ranks, int *loaded, int *kept)
 {
-    int top = 0;
-    *loaded = 0;
-    *kept = -1;
-    for (int r = 0; r < ranks; r++) {
-        if (all[r].jump > all[top].jump) top = r;
-        if (all[r].outside > all[*loaded].outside) *loaded = r;
-        if (all[r].outside >= 0 && (*kept < 0 || all[r].outside < all[*kept].outside)) *kept = r;
+    double later = 0;
+    for (int r = 0; r < ranks; r++)
+        later = larger(later, all[r].later);
+    for (*loaded = 0; *loaded < ranks; ++*loaded) {
+        const hki_evidence *own = &all[*loaded];
+        const double first = own->first > later * FIRST_RATIO * FIRST_RATIO ? own->first : 0;
+        for (*kept = 0; (own->load > 0 || first > 0) && *kept < ranks; ++*kept) {
+            const hki_evidence *other = &all[*kept];
+            /* A rank with fewer steps may have missed what all ranks do. */
+            if (other == own || other->steps < own->steps) continue;
+            const bool is_still = !other->replaced &&
+                                  LOAD_RATIO * LOAD_RATIO * other->change < own->load;
+            if (is_still || other->limit < first) return true;
+        }
     }
-    if (*kept >= 0 && all[*loaded].outside - all[*kept].outside >= 2) return true;
-    double most = 0;
-    *loaded = top;
-    *kept = -1;
-    for (int r = ranks; r-- > 0;) {
-        if (all[r].longest < 0 || RATIO * RATIO * all[r].longest >= all[top].jump) continue;
-        most = larger(most, all[top].large ? all[r].large_limit : all[r].limit);
-        *kept = r;
-    }
-    return *kept >= 0 && most < all[top].jump && (most > 0 || all[top].replaced);
+    return false;
 }
 
 unsigned hki_replacement_marks(const hki_replacement *r)
 {
-    const hki_evidence own = hki_replacement_evidence(r);
-    const unsigned outside = r->outside >= HKI_CHANGE_SHRINKAGE ? (unsigned)r->outside : 0;
-    return (unsigned)own.replaced | (unsigned)(r->whole && has_outlier(r)) << 1 | outside << 2;
+    return (unsigned)hki_replacement_detected(r) | (unsigned)(r->load > 0) << 1;
 }
 
-void hki_replacement_restore(hki_replacement *r, unsigned marks, bool is_first_step,
-                             const double *start, const double *now, size_t n)
+void hki_replacement_restore(hki_replacement *r, unsigned marks, const double *start,
+                             const double *now, size_t n)
 {
-    /* The first step had no other to be compared with. */
-    if (marks & 3 || is_first_step) hki_replacement_step(r, start, now, n);
+    if (marks) r->longest = squared_distance(start, now, n);
     r->was_replaced = marks & 1;
-    if (marks >> 2) r->outside = (hki_outside_change)(marks >> 2 & 3);
+    r->load = marks & 2 ? r->longest : 0;
 }

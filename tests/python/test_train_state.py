@@ -53,22 +53,35 @@ def replaced_on_one_rank(comm):
 
 
 def slightly_changed_on_one_rank(comm):
-    for before, change, saves in itertools.product((0, 5, 8), (0.03, 1e-9), (False, True)):
+    for every, change in itertools.product((1, 8), (1, 0.03, 1e-9)):
         weights = START.astype("f8")
-        outer = hocket.LocalSGD(comm, [weights], 8)
+        goal, outer = weights + change * GOAL, hocket.LocalSGD(comm, [weights], every)
+        if comm.rank == 1:
+            weights[...] = goal
         with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
-            for step in range(before + 8):
-                weights += change * GOAL * (1e-3 + (step == before and comm.rank == 1))
+            for _ in range(8):
+                weights -= 2e-4 * (weights - goal)
                 outer.step()
-                if saves and step == before + 1 and before != 5:
-                    outer.load_state_dict(outer.state_dict())
-    for before in (0, 6):  # no step follows, so any change shows
+    for before, scale in ((0, 1.00001), (6, 1.2)):  # no step follows
         weights, outer = create(comm)
         descend(weights, outer, before)
         if comm.rank == 1:
-            weights[slice(None) if before else (0, 7)] *= 1.000001
+            weights *= scale
         with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
             outer.finish()
+
+
+def unrelated_weights_on_one_rank(comm):
+    for before, saves in itertools.product((0, 5, 8), (False, True)):
+        weights, outer = create(comm)
+        descend(weights, outer, before)
+        if comm.rank == 1:
+            weights[...] = GOAL[::-1]
+        descend(weights, outer, 2)
+        if saves:
+            outer.load_state_dict(outer.state_dict())
+        with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
+            descend(weights, outer, 2)
 
 
 def noisy_steps(comm):
@@ -99,6 +112,16 @@ def states_of_other_ranks(comm):
     outer.reset()
     for _ in range(4):  # the same data give the same state
         weights += 1
+        outer.step()
+        outer.load_state_dict(outer.state_dict())
+
+
+def sparse_states(comm):
+    """The ranks' own states differ only in elements that are not sampled."""
+    weights, outer = create(comm)
+    for _ in range(4):
+        weights *= 0.999
+        weights[0, 7] += comm.rank
         outer.step()
         outer.load_state_dict(outer.state_dict())
 
@@ -180,8 +203,10 @@ def with_comm(_rank, _ranks, _place, case):
         replaced,
         replaced_on_one_rank,
         slightly_changed_on_one_rank,
+        unrelated_weights_on_one_rank,
         noisy_steps,
         states_of_other_ranks,
+        sparse_states,
         detection_off,
         bursts,
         warmup,

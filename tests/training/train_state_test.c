@@ -149,7 +149,7 @@ static hk_status load_on_rank_1(member *s, hk_local_sgd *outer, float *weights, 
                                 float factor, bool resumes)
 {
     hk_status status = HK_OK;
-    for (int step = 0; !status && step < before + EVERY; step++) {
+    for (int step = 0; !status && step < before + 2 * EVERY; step++) {
         for (int i = 0; i < COUNT; i++)
             weights[i] *= s->rank == 1 && step == before ? factor : 1.000001F;
         status = hk_local_sgd_step(outer, NULL);
@@ -163,21 +163,46 @@ static void replaced_on_one_rank(member *s)
     const char *const message = "replaced on rank 1 but not on rank 0";
     float weights[COUNT];
     hk_local_sgd *outer;
+    hk_local_sgd_config config = HK_LOCAL_SGD_INIT;
+    config.every = 2 * EVERY;
+    fill(weights, 0, 1);
+    OK(s, hk_local_sgd_create(s->comm, params, &(void *){weights}, 1, &config, &outer));
+    REFUSED(s, load_on_rank_1(s, outer, weights, 0, 1.005F, false), message);
+    OK(s, hk_local_sgd_free(outer));
     OK(s, create_diloco(s, weights, &outer));
     for (int before = 0; before <= EVERY + 1; before++) {
-        REFUSED(s, load_on_rank_1(s, outer, weights, before, 1.002F, false), message);
-        OK(s, hk_local_sgd_reset(outer));
         REFUSED(s, load_on_rank_1(s, outer, weights, before, -1, before % 2), message);
         OK(s, hk_local_sgd_reset(outer));
     }
     fill(weights, 0, 1);
     OK(s, hk_local_sgd_reset(outer));
-    weights[7] += s->rank == 1 ? copysignf(1e-5F, weights[7]) : 0; /* no step follows */
+    if (s->rank == 1) fill(weights, 0, 1.00001F); /* no step follows */
     REFUSED(s, hk_local_sgd_finish(outer), message);
     OK(s, hk_local_sgd_free(outer));
 }
 
 CASE(weights_replaced_on_one_rank_are_refused, replaced_on_one_rank, 2, 3)
+
+/* Rank 1 has one bad batch, among steady steps. */
+static void loss_spike(member *s)
+{
+    static const float spikes[] = {30, 500, 1e4F, 1e6F};
+    float weights[COUNT];
+    for (int trial = 4; trial < 4 * 3 * EVERY; trial++) {
+        hk_local_sgd *outer;
+        OK(s, create_diloco(s, weights, &outer));
+        for (int step = 0; step < 4 * EVERY; step++) {
+            const float scale = s->rank == 1 && step == trial / 4 ? spikes[trial % 4] : 1;
+            for (int i = 0; i < COUNT; i++)
+                weights[i] += 1e-5F * scale * value(2, i * 3 + step);
+            OK(s, hk_local_sgd_step(outer, NULL));
+        }
+        OK(s, hk_local_sgd_finish(outer));
+        OK(s, hk_local_sgd_free(outer));
+    }
+}
+
+CASE(loss_spike_is_no_load, loss_spike, 2)
 
 static void foreign_states(member *s)
 {
@@ -305,6 +330,7 @@ int main(void)
         cmocka_unit_test(unused_parameter_keeps_its_residual),
         cmocka_unit_test(replaced_weights_are_no_outer_gradient),
         cmocka_unit_test(weights_replaced_on_one_rank_are_refused),
+        cmocka_unit_test(loss_spike_is_no_load),
         cmocka_unit_test(states_of_other_ranks_or_runs_are_refused),
         cmocka_unit_test(detection_can_be_turned_off),
         cmocka_unit_test(accumulated_step_is_an_outer_gradient),

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import functools
-import weakref
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -12,10 +11,9 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch import Tensor
-from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ..._local_sgd import Meetings
-from ..._replacement import NOTHING, sampled_elements
+from ..._replacement import sampled_elements, sampled_parameters
 from .._errors import Invalid
 from ._reassignment import ReassignmentTracker
 from ._saved_group import resolve_group, save_group
@@ -27,20 +25,6 @@ _TYPES = (torch.float16, torch.bfloat16, torch.float32, torch.float64)
 @functools.lru_cache(maxsize=256)
 def _sample_index(count: int, device: torch.device) -> Tensor:
     return torch.tensor(sampled_elements(count), dtype=torch.int64, device=device)
-
-
-_objects: weakref.WeakSet[LocalSGD] = weakref.WeakSet()
-
-
-def _before_update(*_: object) -> None:
-    if not torch.compiler.is_compiling():
-        for outer in _objects:
-            outer._before_update()
-
-
-@functools.cache
-def _install_optimizer_hook() -> None:
-    register_optimizer_step_pre_hook(_before_update)
 
 
 class LocalSGD(Meetings):
@@ -94,24 +78,12 @@ class LocalSGD(Meetings):
 
     def _install_hooks(self) -> None:
         self._tracker = ReassignmentTracker(self._trained)
-        for p in self._trained:
-            on_backward(p, self, LocalSGD._on_backward)
-        _objects.add(self)
-        _install_optimizer_hook()
+        for i in sampled_parameters(len(self._trained)):
+            on_backward(self._trained[i], self, LocalSGD._on_backward)
 
     def _on_backward(self, _gradient: Tensor | None) -> None:
         if not self._detector.step_began:
-            sample = self._sample()
-            self._detector.begin_step(sample, self._outside_change(sample))
-
-    def _before_update(self) -> None:
-        """Backward may have seen temporary weights, such as noisy ones."""
-        if (detector := self._detector).pending > NOTHING:
-            detector.pending = min(detector.pending, self._outside_change(self._sample()))
-
-    def _unsampled_change(self) -> int:
-        with torch.no_grad():
-            return super()._unsampled_change()
+            self._detector.begin_step(self._sample())
 
     def state_dict(self) -> dict[str, Any]:
         """Returns this rank's parameters, outer optimizer and step count, for a checkpoint."""
@@ -143,7 +115,7 @@ class LocalSGD(Meetings):
         return [value for part in parts for value in part.tolist()]
 
     def _flat_f64(self, x: Tensor) -> Tensor:
-        return x.flatten().to(torch.float64, copy=True)
+        return x.detach().flatten().to(torch.float64, copy=True)
 
     def _values(self) -> list[Any]:
         for p in self._frozen:
