@@ -135,7 +135,8 @@ class Meetings(ABC):
         for a, b in zip(map(self._flat_f64, self._start), map(self._flat_f64, values)):
             old, new = old + float((a * a).sum()), new + float((b * b).sum())
             common, count = common + float((a * b).sum()), count + len(a)
-        return count >= MIN_WEIGHTS and 4 * common < old and new < 4 * old
+        is_orthogonal = 16 * common * common < old * min(old, new)  # a step can overshoot zero
+        return count >= MIN_WEIGHTS and is_orthogonal and new < 4 * old
 
     def _marks(self) -> int:
         """Returns what a saved state must record of weights that were replaced."""

@@ -225,7 +225,9 @@ static bool is_unrelated(const hk_local_sgd *l)
                 common += a[i] * b[i];
             }
         }
-    return count >= MIN_WEIGHTS && 4 * common < old && now < 4 * old;
+    /* A step can overshoot zero, so the sign of `common` says nothing. */
+    const bool is_orthogonal = 16 * common * common < old * (old < now ? old : now);
+    return count >= MIN_WEIGHTS && is_orthogonal && now < 4 * old;
 }
 
 /* Records in `r` what has changed since the last step. */

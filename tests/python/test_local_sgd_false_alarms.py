@@ -59,7 +59,7 @@ def numpy_programs(rank: int, _ranks: int, _place: str) -> None:
         def create(weights: np.ndarray, every: int, diloco: bool) -> hocket.LocalSGD:
             return hocket.LocalSGD(comm, [weights], every, **hocket.DILOCO if diloco else {})
 
-        for seed in range(100):
+        for seed in (*range(100), 3010, 3644):  # in the last two, a step overshoots zero
             noisy_sgd(seed, rank, create)
 
 

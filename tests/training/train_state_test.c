@@ -144,14 +144,14 @@ static hk_status resume(hk_local_sgd *outer)
     return status;
 }
 
-/* Each step scales the weights by 1 + 1e-6, and rank 1's load by `factor`. */
+/* Each step scales the weights by 1 + 1e-6, and rank 1's load every other one by `factor`. */
 static hk_status load_on_rank_1(member *s, hk_local_sgd *outer, float *weights, int before,
                                 float factor, bool resumes)
 {
     hk_status status = HK_OK;
-    for (int step = 0; !status && step < before + 2 * EVERY; step++) {
+    for (int step = 0; !status && step < before + (before ? EVERY : 2 * EVERY); step++) {
         for (int i = 0; i < COUNT; i++)
-            weights[i] *= s->rank == 1 && step == before ? factor : 1.000001F;
+            weights[i] *= s->rank == 1 && step == before ? (i % 2 ? factor : 1.005F) : 1.000001F;
         status = hk_local_sgd_step(outer, NULL);
         if (!status && resumes && step == before) status = resume(outer);
     }
