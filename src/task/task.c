@@ -249,10 +249,12 @@ static __attribute__((cold, noinline)) void tell_that_it_went_on(const hk_reques
 /* A stopped peer may resume its direct write after the program has reused the buffer. */
 static __attribute__((cold)) void shield_output(const hk_request *t)
 {
+    hki_segment *segment = t->tasks->engine->segment;
+    if (!segment || !segment->has_late_writer) return;
     if (t->staged && !t->staged->host_access)
         t->tasks->staging->abandoned = true;
     else if (t->kind != HKI_TASK_GROUP)
-        hki_segment_detach(t->tasks->engine->segment, t->out, t->out_bytes);
+        hki_segment_detach(segment, t->out, t->out_bytes);
 }
 
 void hki_task_finish(hk_request *t, hk_status status)
@@ -293,7 +295,7 @@ void hki_task_finish(hk_request *t, hk_status status)
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;
     if (t->kind != HKI_TASK_GROUP && !status) count(tasks, t);
     if (t->group && status && !t->group->status) t->group->status = status;
-    if (HKI_UNLIKELY(status) && tasks->engine->segment->has_late_writer) shield_output(t);
+    if (HKI_UNLIKELY(status)) shield_output(t);
     if (HKI_UNLIKELY(t->staged != NULL)) hki_staging_detach(t);
     if (t->done)
         call_back(t);
