@@ -65,10 +65,10 @@ def test_prefix_splits_between_characters():
 
 
 def test_svg_is_well_formed(tmp_path):
-    xml = b'<object type="Machine"><info name="HostName" value="a&lt;&amp;\x1b\xff"/></object>'
+    xml = b'<object type="Machine"><info name="HostName" value="a&lt;&amp;\x7f&#10;"/></object>'
     (tmp_path / "machine").write_bytes(xml)
     picture = ElementTree.fromstring(command("topo", "--svg", "--from", tmp_path / "machine"))
-    assert "machine a<&\\x1b\\xff" in picture.itertext()
+    assert "machine a<&\\x7f\\n" in picture.itertext()
 
 
 def test_trace_names_and_tids(tmp_path):

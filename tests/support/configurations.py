@@ -180,6 +180,7 @@ EXCUSED = {
         HOCKET_TIMEOUT HOCKET_INIT_TIMEOUT HOCKET_STALL hk_config.timeout_us
         hk_config.init_timeout_us hk_comm_set_timeout""",
     "it only changes the log": "HOCKET_DEBUG HOCKET_DEBUG_SUBSYS HOCKET_DEBUG_FILE HOCKET_QUIET",
+    "it only ends a trace; see tests/diagnosis": "HOCKET_TRACE_BYTES",
     "a launcher sets it; see tests/clusters": """
         HOCKET_RANK HOCKET_RANKS HOCKET_JOB HOCKET_STATUS_FILE HOCKET_ACTIVITY_FD
         HOCKET_ACTIVITY_SLOT HOCKET_HEADS_FD HOCKET_LAUNCH""",
