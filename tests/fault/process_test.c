@@ -74,14 +74,14 @@ static int other_algorithm(int rank, int ranks, int out)
 
 static int other_version(int rank, int ranks, int out)
 {
-    if (rank == 1) setenv("HOCKET_WIRE_VERSION", "7", 1);
+    if (rank == 1) setenv("HOCKET_WIRE_VERSION", "6", 1);
     return hk_comm_destroy(join(out)) ? FAILED : FINE;
 }
 
 static void settings_differ(void **state)
 {
     expect_job(3, other_algorithm, FAILED, "HOCKET_ALGO differs: 'all_reduce:ring' on rank 0");
-    expect_job(2, other_version, FAILED, "(wire 7) on rank 1");
+    expect_job(2, other_version, FAILED, "(wire 6) on rank 1");
 }
 
 /* Ranks with other CPUs, kernels and executors than the rest choose the same algorithms. */
