@@ -91,6 +91,26 @@ def test_callbacks_without_collectives_may_differ_between_ranks(tmp_path, backen
     run(3, tmp_path, with_idle_callback, backend)
 
 
+def chained(rank, ranks, place, backend):
+    """Rank 0 runs each callback as it attaches it, and rank 1 only after it has attached all."""
+    start(rank, ranks, place, "gloo", backend)
+    x, first = torch.ones(3), torch.futures.Future()
+    if rank == 0:
+        first.set_result(None)
+    last = first
+    for _ in range(3):
+        last = last.then(lambda _: dist.all_reduce(x))
+    if rank == 1:
+        first.set_result(None)
+    last.wait()
+    assert (x == 8).all()
+
+
+@both_backends
+def test_a_chain_of_one_callback_is_no_race(tmp_path, backend):
+    run(2, tmp_path, chained, backend)
+
+
 def on_one_rank_only(rank, ranks, place, backend):
     start(rank, ranks, place, "gloo", backend)
     x = torch.ones(4)

@@ -96,6 +96,12 @@ class _Unfinished:
     __del__ = end
 
 
+def _collectives() -> int:
+    """Counts this thread's collectives, without those of callbacks that have ended."""
+    extension = _build.loaded()
+    return int(_thread.collectives + (extension.collectives_of_thread() if extension else 0))
+
+
 def _new_id(callback: Any) -> int:
     """Returns a number that all ranks give this callback, whichever others only some attach."""
     while isinstance(callback, functools.partial):
@@ -104,8 +110,7 @@ def _new_id(callback: Any) -> int:
         return 0
     code = getattr(callback, "__code__", None)
     name = f"{code.co_name}:{code.co_firstlineno}" if code else type(callback).__name__
-    extension = _build.loaded()
-    collectives = _thread.collectives + (extension.collectives_of_thread() if extension else 0)
+    collectives = _collectives()
     if not _thread.attached or _thread.attached[0] != collectives:
         _thread.attached = collectives, Counter()
     counts = _thread.attached[1]
@@ -143,12 +148,14 @@ def _with_keys(original: Callable[[Any, Any], Any], _name: str) -> Callable[[Any
         def run(completed: Any) -> Any:
             outer, attached = (_thread.callback_key, _thread.callback_id), _thread.attached
             _set_callback(key, callback_id)
-            _thread.attached = None
+            _thread.attached, collectives = None, _collectives()
             try:
                 return callback(completed)
             finally:
                 _set_callback(*outer)
                 _thread.attached = attached
+                # On other ranks, it may run in another thread.
+                _thread.collectives -= _collectives() - collectives
                 if unfinished:
                     unfinished.end()
 
