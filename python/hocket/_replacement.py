@@ -22,6 +22,7 @@ DECAY = 0.9  # of the reference distance, per synchronization
 MAX_OUTLIERS = 2  # later ones raise the reference, so that bursty training is left alone
 UNKNOWN = -1.0
 LOAD_RATIO = 4  # of a load to recent steps
+JUMP_RATIO = 100  # of a large step that counts as a load, to the rank's other steps
 FIRST_RATIO = 1000  # of a first step that counts as a load, to all other steps
 MIN_STEPS = 8  # of a rank, before they can show that
 MIN_WEIGHTS = 256  # fewer can seem unrelated to the old ones by chance
@@ -157,8 +158,12 @@ class ReplacementDetector:
         # Backward saw temporary weights, such as noisy or averaged ones, which are gone again.
         if before != self.sample and 2 * (net := _distance(self.sample, sample)) < step:
             before, step = self.sample, net
+        others = max(self._steps.longest, self._steps.usual)
         if step > self._steps.longest:
             self._step_is_large = _is_large(before, sample)
+        is_jump = self._count >= MIN_STEPS and 0 < JUMP_RATIO * others < step
+        if is_jump and self._step_is_large and not self.step_began:
+            self._load = max(self._load, step)
         if self._first_step == UNKNOWN:
             self._first_step = step
         # A program that begins with an empty step accumulates gradients. Such steps say nothing.

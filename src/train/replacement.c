@@ -14,6 +14,8 @@
  * - A whole parameter changed where no step was made, and further than the steps explain. C sees
  *   that before hk_local_sgd_finish, and PyTorch's LocalSGD also before each backward pass.
  * - After a replacement, the weights are unrelated to the old ones. A spike adds to those.
+ * - A large step is JUMP_RATIO times as long as the rank's others. If that was a spike, it has
+ *   ruined the weights, which must not be averaged either.
  * - The very first step is FIRST_RATIO times as long as all later ones of all ranks, and another
  *   rank's steps are steady. */
 #include "train/replacement.h"
@@ -24,6 +26,7 @@ enum {
     RATIO = 10,
     MAX_OUTLIERS = 2, /* later ones raise the reference, so that bursty training is left alone */
     LOAD_RATIO = 4,   /* of a load to recent steps */
+    JUMP_RATIO = 100, /* of a large step that counts as a load, to the rank's other steps */
     FIRST_RATIO = 1000,
     MIN_STEPS = 8, /* of a rank, before they count as steady */
     UNKNOWN = -1
@@ -105,7 +108,10 @@ void hki_replacement_init(hki_replacement *r, bool resumed)
 void hki_replacement_step(hki_replacement *r, const double *old, const double *now, size_t n)
 {
     const double length = squared_distance(old, now, n);
+    const double others = larger(r->longest, r->usual);
     if (length > r->longest) r->large = isinf(length) || is_large(old, now, n);
+    if (r->count >= MIN_STEPS && r->large && others > 0 && length > JUMP_RATIO * JUMP_RATIO * others)
+        r->load = larger(r->load, length);
     if (!r->count) r->first_may_be_load &= changes_whole_parameter(old, now, n);
     if (r->count || !r->first_may_be_load) r->later = larger(r->later, length);
     if (r->count++ < MIN_STEPS)

@@ -41,7 +41,10 @@ def noisy_sgd(seed: int, rank: int, create: Callable[..., Any], steps: int = 24)
             error = x @ (weights - goal) + own.standard_t(tail, batch)
         else:
             error = -label * (margin < 1 if loss == "hinge" else 1 / (1 + np.exp(margin)))
-        gradient += error @ x / batch * (spike if (step, rank) == (spike_at, 0) else 1)
+        gradient += (own_gradient := error @ x / batch)
+        if (step, rank) == (spike_at, 0):  # one that ruins the weights counts as a load
+            harmless = np.maximum(0.03 * abs(weights) / rate, 10 * abs(own_gradient))
+            gradient += np.clip((spike - 1) * own_gradient, -harmless, harmless)
         if (step + 1) % accumulate == 0:
             weights -= (
                 rate * (min(step / warmup, 1) if warmup else 1) * (gradient + decay * weights)

@@ -84,6 +84,15 @@ def unrelated_weights_on_one_rank(comm):
             descend(weights, outer, 2)
 
 
+def related_weights_on_one_rank(comm):
+    weights, outer = create(comm)
+    for step in range(11):
+        weights *= 1.5 if (step, comm.rank) == (9, 1) else 1.0001
+        outer.step()
+    with pytest.raises(hocket.Invalid, match="replaced on rank 1 but not on rank 0"):
+        outer.step()
+
+
 def noisy_steps(comm):
     """On separable data, the lengths of a classifier's steps span many orders of magnitude."""
     for every in (1, 2, 8):
@@ -204,6 +213,7 @@ def with_comm(_rank, _ranks, _place, case):
         replaced_on_one_rank,
         slightly_changed_on_one_rank,
         unrelated_weights_on_one_rank,
+        related_weights_on_one_rank,
         noisy_steps,
         states_of_other_ranks,
         sparse_states,

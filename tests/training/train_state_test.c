@@ -174,6 +174,7 @@ static void replaced_on_one_rank(member *s)
         REFUSED(s, load_on_rank_1(s, outer, weights, before, -1, before % 2), message);
         OK(s, hk_local_sgd_reset(outer));
     }
+    REFUSED(s, load_on_rank_1(s, outer, weights, 2 * EVERY + 1, 1.5F, false), message);
     fill(weights, 0, 1);
     OK(s, hk_local_sgd_reset(outer));
     if (s->rank == 1) fill(weights, 0, 1.00001F); /* no step follows */
@@ -183,10 +184,10 @@ static void replaced_on_one_rank(member *s)
 
 CASE(weights_replaced_on_one_rank_are_refused, replaced_on_one_rank, 2, 3)
 
-/* Rank 1 has one bad batch, among steady steps. */
+/* Rank 1 has one bad batch among steady steps. It does not ruin the weights. */
 static void loss_spike(member *s)
 {
-    static const float spikes[] = {30, 500, 1e4F, 1e6F};
+    static const float spikes[] = {30, 100, 500, 3000};
     float weights[COUNT];
     for (int trial = 4; trial < 4 * 3 * EVERY; trial++) {
         hk_local_sgd *outer;
