@@ -20,7 +20,11 @@ CALLS = {
     ),
     "broadcast": lambda rank, x: dist.broadcast(x, 0),
 }
-PAIRS = [(torch.float16, torch.bfloat16), (torch.float8_e4m3fn, torch.float8_e5m2)]
+PAIRS = [
+    (torch.float16, torch.bfloat16),
+    (torch.float8_e4m3fn, torch.float8_e5m2),
+    (torch.uint8, torch.bool),
+]
 
 
 def two_types(rank, ranks, place, backend, name):

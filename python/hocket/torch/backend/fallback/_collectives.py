@@ -222,7 +222,7 @@ class Collectives:
 
     def _tag_of_types(self, tensors: Sequence[Tensor]) -> int:
         if tag := tag_of_types(tensors, self._behavior.untyped_empty_tensors):
-            self._handle.error_suffixes.setdefault(Mismatch.status, ". Tags stand for float8 types")
+            self._handle.error_suffixes.setdefault(Mismatch.status, ". Tags stand for dtypes")
         return tag
 
     def _call(self, name: str) -> Callable[..., int]:

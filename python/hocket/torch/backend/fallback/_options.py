@@ -12,8 +12,8 @@ import torch
 from ...._library import Options
 from ._predecessors import Gate
 
-_FLOAT8 = sorted(name for name in vars(torch) if name.startswith("float8_"))
-_TYPE_TAGS = {getattr(torch, name): i << 9 for i, name in enumerate(_FLOAT8, 1)}
+_AS_BYTES = ["bool", *sorted(name for name in vars(torch) if name.startswith("float8_"))]
+_TYPE_TAGS = {getattr(torch, name): i << 9 for i, name in enumerate(_AS_BYTES, 1)}
 
 
 class OptionsAddress(int):
@@ -44,7 +44,7 @@ def amended(options: int | None, tag: int, keep: list[Any], gate: Gate | None = 
 
 
 def tag_of_types(tensors: Sequence[torch.Tensor], ignores_empty: bool) -> int:
-    """The library sees all of torch's float8 types as u8, so the ranks also compare this."""
+    """The library sees bool and all float8 types as u8, so the ranks also compare this."""
     for t in tensors:
         if t.dtype in _TYPE_TAGS and (t.numel() or not ignores_empty):
             return _TYPE_TAGS[t.dtype]

@@ -83,8 +83,8 @@ Error Communicator::error(hk_status status) const
     if (status == HK_MISMATCH && has_packed && text.find("differ in tag") != std::string::npos)
         text += ". The tag of a coalesced call is a hash of its tensors' sizes: pass the same "
                 "sizes on all ranks";
-    if (status == HK_MISMATCH && has_float8 && text.find("differ in tag") != std::string::npos)
-        text += ". The tag stands for a float8 type: pass the same dtype on all ranks";
+    if (status == HK_MISMATCH && has_type_tags && text.find("differ in tag") != std::string::npos)
+        text += ". The tag stands for bool or a float8 type: pass the same dtype on all ranks";
     if (status == HK_MISMATCH) text += hk_tool_mismatch_lines(comm);
     if (status == HK_PEER_LOST || status == HK_PEER_LEFT) text += behavior.lost_peer_suffix;
     hk_tool_python_check_interrupt(true);

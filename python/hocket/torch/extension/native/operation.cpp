@@ -32,13 +32,14 @@ int tag_of_sizes(at::TensorList tensors)
     return static_cast<int>(hash >> (64 - HK_TOOL_ORIGIN_SHIFT));
 }
 
-// The library sees all of torch's float8 types as u8, so the ranks also compare this.
+// The library sees bool and all of torch's float8 types as u8, so the ranks also compare this.
 int tag_of_types(at::TensorList inputs, at::TensorList outputs, bool ignores_empty)
 {
     for (const at::TensorList tensors : {inputs, outputs})
         for (const at::Tensor &tensor : tensors)
-            if (c10::isFloat8Type(tensor.scalar_type()) && (tensor.numel() || !ignores_empty))
-                return static_cast<int>(tensor.scalar_type()) << 9;
+            if (const at::ScalarType type = tensor.scalar_type();
+                (type == at::kBool || c10::isFloat8Type(type)) && (tensor.numel() || !ignores_empty))
+                return static_cast<int>(type) << 9;
     return 0;
 }
 
@@ -167,7 +168,7 @@ BaseWorkPtr Operation::issue(Issue call)
             lock.lock();
             const int types_tag = tag_of_types(inputs_, outputs_,
                                                backend_.behavior.untyped_empty_tensors);
-            if (types_tag) communicator.has_float8 = true;
+            if (types_tag) communicator.has_type_tags = true;
             options.tag = communicator.order.next_tag() ^ sizes_tag_ ^ types_tag;
         }
         if (work.is_gated()) work.use_gate(options);
