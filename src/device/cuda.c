@@ -48,7 +48,8 @@ typedef struct answer {
     bool lasts; /* no driver that could own the address is loaded */
 } answer;
 
-/* Names no memory where there is no driver, the program has not initialized it, or it does not know. */
+/* Names no memory where there is no driver, the program has not initialized it, or it does not
+ * know. */
 static answer ask_driver(const hki_device *d, const void *at)
 {
     answer a = {0};
@@ -80,8 +81,10 @@ hki_location hki_device_locate(hki_device *d, const void *at)
         if (a.lasts) *hki_device_slot(d, at) = at;
         return host;
     }
-    return (hki_location){
-        .gpu = a.device, .managed = a.managed, .pinned = pinned, .context = a.context};
+    return (hki_location){.gpu = a.device,
+                          .managed = a.managed,
+                          .pinned = pinned,
+                          .context = a.context};
 }
 
 int hki_device_of(hki_device *d, const void *at)

@@ -88,9 +88,11 @@ void hki_call_text(const hki_signature *d, uint64_t seq, const hk_flight_site *s
                  place);
     else if (hki_op_is_collective(d->op) && !hki_op_moves((hki_op)d->op))
         snprintf(out, cap, "%s%s%s", op, number, tag);
+    else if (hki_op_is_collective(d->op) && hki_op_own_counts((hki_op)d->op))
+        snprintf(out, cap, "%s%s %s%s%s%s", op, number, dtype, root, tag, place);
     else if (hki_op_is_collective(d->op) && hki_op_has_counts((hki_op)d->op))
-        snprintf(out, cap, "%s%s %s (counts %08x)%s%s%s", op, number, dtype, (unsigned)d->count,
-                 redop, tag, place);
+        snprintf(out, cap, "%s%s %s (hash of counts %08x)%s%s%s", op, number, dtype,
+                 (unsigned)d->count, redop, tag, place);
     else
         snprintf(out, cap, "%s%s %s[%llu]%s%s%s%s%s", op, number, dtype,
                  (unsigned long long)d->count, redop, root, wire, tag, place);

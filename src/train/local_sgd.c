@@ -23,8 +23,8 @@
 #include <math.h>
 
 enum { BLOCK = 256, HEAD = 32 };
-enum { MIN_WEIGHTS = 256 }; /* fewer can seem unrelated to the old ones by chance */
-enum { MARKS_SHIFT = 56 }; /* a saved `since` has the detector's marks in its top byte */
+enum { MIN_WEIGHTS = 256 };       /* fewer can seem unrelated to the old ones by chance */
+enum { MARKS_SHIFT = 56 };        /* a saved `since` has the detector's marks in its top byte */
 #define MAGIC 0x31646773636f6c68u /* "hlocsgd1": the digit is the format version */
 
 typedef struct hki_outer {

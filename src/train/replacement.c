@@ -110,7 +110,8 @@ void hki_replacement_step(hki_replacement *r, const double *old, const double *n
     const double length = squared_distance(old, now, n);
     const double others = larger(r->longest, r->usual);
     if (length > r->longest) r->large = isinf(length) || is_large(old, now, n);
-    if (r->count >= MIN_STEPS && r->large && others > 0 && length > JUMP_RATIO * JUMP_RATIO * others)
+    if (r->count >= MIN_STEPS && r->large && others > 0 &&
+        length > JUMP_RATIO * JUMP_RATIO * others)
         r->load = larger(r->load, length);
     if (!r->count) r->first_may_be_load &= changes_whole_parameter(old, now, n);
     if (r->count || !r->first_may_be_load) r->later = larger(r->later, length);

@@ -212,8 +212,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_late_driver),        cmocka_unit_test(test_host_memory),
         cmocka_unit_test(test_driver_fails),       cmocka_unit_test(test_no_driver),
-        cmocka_unit_test(test_address_used_again),
-        cmocka_unit_test(test_pinned_pages_stay),
+        cmocka_unit_test(test_address_used_again), cmocka_unit_test(test_pinned_pages_stay),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -33,7 +33,7 @@ def two_types(rank, ranks, place, backend, name):
     for pair in PAIRS:
         for key, call in CALLS.items():
             dist.distributed_c10d._update_default_pg(dist.new_group())
-            with pytest.raises(hocket.Mismatch, match="differ in (type|tag)"):
+            with pytest.raises(hocket.Mismatch, match="^(?!.*counts 0).*differ in (type|tag)"):
                 call(rank, torch.ones(2).to(pair[rank]))
                 assert rank == (key == "gather"), key  # only a rank that receives nothing returns
                 dist.barrier()
