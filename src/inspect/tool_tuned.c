@@ -59,7 +59,7 @@ static int merge_choices(const char *old, void *arg, char **text)
     *text = hki_tuned_merge_choices(old, update);
     if (!*text) return -ENOMEM;
     for (hki_tuned_reader r = {.next = *text, .machine = update->machine}; hki_tuned_next(&r);)
-        if (r.choices > HKI_TUNED_CHOICES) return -EFBIG;
+        if (r.choices > HKI_TUNED_CHOICES) return -E2BIG;
     return 0;
 }
 
@@ -69,9 +69,13 @@ HK_API int hk_tool_tuned_merge(const char *path, const hk_tool_tuned *measured, 
     hki_tuned_update update = {hki_this_machine(), measured, choices, n_measured, n};
     make_folders_of(path);
     const int status = hki_text_file_update(path, merge_choices, &update);
-    if (status == -EILSEQ || status == -EFBIG)
-        snprintf(error, HK_TOOL_TEXT, "%.150s %s: remove it, or name another file", path,
-                 status == -EFBIG ? "has no room for more choices" : "is not a tune file in UTF-8");
+    if (status == -E2BIG)
+        snprintf(error, HK_TOOL_TEXT,
+                 "%.150s has no room for more choices: remove it, or name another file", path);
+    else if (status == -EILSEQ || status == -EFBIG)
+        snprintf(error, HK_TOOL_TEXT, "%.150s is %s: name another file", path,
+                 status == -EFBIG ? "too large for a tune file (the limit is 1 MiB)"
+                                  : "not a tune file in UTF-8");
     else if (status)
         snprintf(error, HK_TOOL_TEXT, "cannot write %.150s: %s", path, hki_text_file_error(status));
     else if (!measured)

@@ -71,7 +71,7 @@ grep -q 'WARN.*line 2 .*unknown algorithm' "$work/out" || fail "no line number: 
 head -c 100000 /dev/urandom > "$HOCKET_TUNE"
 chosen 'no text' "$usual" 1 "${perf[@]}" -n 3
 timeout 60 hocket tune -n 2 --time 1 > "$work/out" 2>&1 < /dev/null
-[ $? = 2 ] && grep -q 'remove it' "$work/out" || fail "tune: overwrites: $(cat "$work/out")"
+[ $? = 2 ] && grep -q 'not a tune' "$work/out" || fail "tune: overwrites: $(cat "$work/out")"
 
 # ---- Ranks that read different files use neither
 sed 's/ring/direct/' "$work/good" > "$work/good1"

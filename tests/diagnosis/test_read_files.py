@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import os
+import random
 import re
 import shlex
 import subprocess
@@ -79,6 +80,7 @@ def test_traces_and_records() -> None:
         output = shell(f"{foreign}; {H} {command} t; rm t/?.hktrace")
         for cause in "not a trace", "limit of 64 GiB", "not a regular file":
             assert cause in output
+    assert "is a file: give the folder" in shell(f"{H} trace t/*.hktrace", 2)
     assert "wrong place" in shell(f"truncate -s 1G t/*; {H} trace t", 2)
     assert "limit of 1 MiB" in shell(f"truncate -s 1G r/*; {H} why r", 2)
 
@@ -88,6 +90,14 @@ def test_tune_files() -> None:
     assert "not a regular file" in shell(f"HOCKET_TUNE=/dev/zero {H} info tune")
     output = shell(f"yes buy milk | head -n 9999 > notes; HOCKET_TUNE=notes {H} info tune")
     assert "is it a tune file?" in output and len(output.splitlines()) < 20
+
+
+@pytest.mark.parametrize(("size", "cause"), [(3 << 20, "too large"), (4096, "not a tune file")])
+def test_tune_does_not_advise_removing_a_foreign_file(size: int, cause: str) -> None:
+    Path("data").write_bytes(data := random.Random(0).randbytes(size))
+    output = shell(f"HOCKET_TUNE=data {H} tune -n 2", 2)
+    assert cause in output and "remove" not in output and len(output.splitlines()) == 1
+    assert Path("data").read_bytes() == data
 
 
 FORMS: dict[str, Callable[[str], bytes]] = {
@@ -123,6 +133,12 @@ BAD_CAPTURES = {
 def test_a_bad_capture(cause: str) -> None:
     Path("capture").write_text(BAD_CAPTURES[cause])
     assert cause in shell(f"{H} topo --from capture", 2)
+
+
+@pytest.mark.parametrize("encoding", ["utf8", "utf-8-sig", "utf-16-be"])
+def test_an_unknown_encoding(encoding: str) -> None:
+    Path("capture").write_text(XML.replace("UTF-8", encoding), encoding)
+    assert 'save it as UTF-8, with encoding="UTF-8"' in shell(f"{H} topo --from capture", 2)
 
 
 def test_only_captures_need_expat() -> None:

@@ -52,6 +52,7 @@ def test_a_trace_stops_at_its_size(tmp_path: Path, limit: str) -> None:
     assert most * 0.9 < sum(file.stat().st_size for file in tmp_path.glob("t/*")) <= most
     for command in "trace", "doctor":
         assert "stopped at its size limit" in shell(tmp_path, f"hocket {command} t")
+    assert re.search(r"^0 .*\d +- +-  \S+, \d+$", shell(tmp_path, "hocket trace t"), re.M)
 
 
 def test_the_traces_of_a_process_share_the_size(tmp_path: Path) -> None:

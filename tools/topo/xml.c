@@ -8,6 +8,7 @@
 #include <string.h>
 
 enum { MAX_ELEMENTS = 16 * MOST };
+enum { XML_ERROR_UNKNOWN_ENCODING = 18, XML_ERROR_INCORRECT_ENCODING = 19 };
 
 typedef struct expat_parser expat_parser;
 typedef void expat_start(void *data, const char *name, const char **attributes);
@@ -89,6 +90,10 @@ static capture_element *parse(const char *text, size_t bytes, bool is_whole, cha
     XML_SetElementHandler(r.parser, start_element, end_element);
     const bool starts_well = XML_Parse(r.parser, text, (int)bytes, false);
     const bool is_xml = starts_well && (!is_whole || XML_Parse(r.parser, "", 0, true));
+    const int code = XML_GetErrorCode(r.parser);
+    if (code == XML_ERROR_UNKNOWN_ENCODING || code == XML_ERROR_INCORRECT_ENCODING)
+        r.problem = "it declares an unknown or wrong encoding: save it as UTF-8, with "
+                    "encoding=\"UTF-8\" in line 1";
     if (starts_well && !is_xml && r.depth) r.problem = "it is cut off: copy the whole file";
     if (is_xml && !has_object(document)) r.problem = "it has no <object>";
     if (!bytes) r.problem = "it is empty";
@@ -96,7 +101,7 @@ static capture_element *parse(const char *text, size_t bytes, bool is_whole, cha
         snprintf(error, HK_TOOL_TEXT, "%s", r.problem);
     else if (!is_xml)
         snprintf(error, HK_TOOL_TEXT, "line %lu is not valid XML: %s",
-                 XML_GetCurrentLineNumber(r.parser), XML_ErrorString(XML_GetErrorCode(r.parser)));
+                 XML_GetCurrentLineNumber(r.parser), XML_ErrorString(code));
     XML_ParserFree(r.parser);
     if (is_xml && !r.problem) return document;
     capture_free(document);

@@ -28,6 +28,7 @@ typedef struct trace_owner {
     char host[48];
     uint32_t job; /* while loading: the index of its job's first owner */
     uint64_t from, to;
+    bool is_cut; /* a file stops before its end, where the sent bytes are recorded */
 } trace_owner;
 
 typedef struct trace_file {

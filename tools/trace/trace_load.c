@@ -68,6 +68,8 @@ static void read_folder(trace_job *j, const trace_options *o)
 {
     struct dirent **names;
     const int n = scandir(o->folder, &names, is_trace, alphasort);
+    if (n < 0 && errno == ENOTDIR && !access(o->folder, F_OK))
+        tool_fail(TOOL_USAGE, "'%s' is a file: give the folder that has the traces", o->folder);
     if (n < 0) tool_fail(TOOL_USAGE, "%s: %s", o->folder, strerror(errno));
     j->files = tool_alloc((size_t)n * sizeof *j->files);
     for (int i = 0; i < n; i++) {
@@ -221,6 +223,7 @@ static void keep_job(trace_job *j, uint32_t id)
                 f->owner = (uint32_t)k;
         j->dropped += f->head.dropped;
         j->partial += !f->head.whole;
+        if (!f->head.whole || why_stopped(f)) j->owners[f->owner].is_cut = true;
         if (!j->stopped) j->stopped = why_stopped(f);
     }
 }

@@ -40,13 +40,17 @@ static void ranks(const trace_job *j, const trace_analysis *a, const trace_optio
     for (uint32_t k = 0; k < j->nowners; k++) {
         const trace_owner *w = &j->owners[k];
         const trace_figures *f = &a->ranks[k].figures;
-        fprintf(to, "%-6u %9.3f %9.1f %13.1f %10.1f %10.1f %11.2f %9.3f", w->rank,
+        fprintf(to, "%-6u %9.3f %9.1f %13.1f %10.1f %10.1f", w->rank,
                 (double)f->time_ns / 1e9, trace_percent(f->span_ns, f->time_ns),
                 trace_percent(f->in_flight_ns, f->time_ns),
                 trace_percent(f->exposed_ns, f->time_ns),
-                trace_percent(f->hidden_ns, f->in_flight_ns), (double)f->sent_bytes / 1e6,
-                trace_rate(f) / 1e9);
-        if (o->link) fprintf(to, "  %7.1f", percent(trace_rate(f), (double)o->link));
+                trace_percent(f->hidden_ns, f->in_flight_ns));
+        if (w->is_cut) {
+            fprintf(to, " %11s %9s%s", "-", "-", o->link ? "        -" : "");
+        } else {
+            fprintf(to, " %11.2f %9.3f", (double)f->sent_bytes / 1e6, trace_rate(f) / 1e9);
+            if (o->link) fprintf(to, "  %7.1f", percent(trace_rate(f), (double)o->link));
+        }
         output_line(to, "  %s, %d", w->host, w->pid);
     }
 }
