@@ -351,8 +351,8 @@ typedef struct hk_options {
     float *residual; /* all_reduce with a wire format: count elements, zeroed before the first call.
                         What a call loses is kept there, and added to what the next one sends. For
                         one operation at a time. Zero it again if you discard a result */
-    void *stream;    /* device, managed or pinned buffers: the operation starts after the work that
-                        this CUDA stream was given before the call. NULL = the legacy default stream */
+    void *stream;    /* device, managed or pinned buffers: the operation starts after the earlier
+                        work of this CUDA stream. NULL = the legacy default stream */
 } hk_options;
 #define HK_OPTIONS_INIT                                                                            \
     {                                                                                              \

@@ -51,6 +51,7 @@ typedef struct hki_layout {
     /* The layout in whose order sums are formed (plan/siblings.h); NULL: this one. */
     const struct hki_layout *model;
     bool is_uneven; /* it is the model of groups whose ranks share hosts in different ways */
+    bool rounds_per_rank; /* and their large 16-bit sums go around the ring too */
 } hki_layout;
 
 /* Ranks with equal keys share a host. The caller frees the layout with hki_free. NULL: no memory.

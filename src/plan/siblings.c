@@ -5,6 +5,8 @@
 
 /* What a layout has besides its hosts. */
 enum { WITH_LEVELS = 1, WITH_SITES = 2 };
+/* With more ranks, a sum that rounds once sends more between hosts than a ring. */
+enum { ROUNDED_ONCE_RANKS = 4 };
 
 typedef struct search {
     const hki_layout *job;
@@ -100,6 +102,14 @@ static hki_layout *mesh_layout(search *s, const uint32_t *members)
     return l;
 }
 
+/* Returns whether groups of that size are likely to lie within hosts, as in tensor parallelism. */
+static bool fills_hosts(const hki_layout *job, uint32_t ranks)
+{
+    for (uint32_t h = 1; job && h <= job->hosts; h++)
+        if (job->first[h] % ranks) return false;
+    return job && !(ranks & (ranks - 1));
+}
+
 static hki_layout *flat_layout(search *s)
 {
     const bool is_local = s->job && s->job->hosts == 1;
@@ -107,7 +117,10 @@ static hki_layout *flat_layout(search *s)
         s->ids[i] = is_local ? 0 : i;
     hki_layout *l = hki_layout_new(s->ranks, s->ids);
     s->has_failed |= !l;
-    if (l) l->is_uneven = !is_local;
+    if (!l || is_local) return l;
+    l->is_uneven = true;
+    l->rounds_per_rank = s->ranks > ROUNDED_ONCE_RANKS && !fills_hosts(s->job, s->ranks) &&
+                         !(s->job && s->job->hosts == s->job->ranks);
     return l;
 }
 

@@ -9,7 +9,8 @@
  *
  * 1. The layout of a mesh dimension whose groups are all placed alike, and span several hosts. In a
  *    job on one host, they span NUMA nodes or L3 groups. The outermost dimension is tried first.
- * 2. A host for each rank. Large sums then go around a ring, as on Gloo.
+ * 2. A host for each rank. Large sums then go around a ring, as on Gloo. 16-bit ones are rounded at
+ *    each rank there, so they avoid it where that costs little or groups within hosts are likely.
  * 3. In a job on one host, that host without groups.
  *
  * Limit: if two dimensions of one size both meet 1, each keeps its own layout. Their groups are no

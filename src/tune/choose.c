@@ -28,6 +28,7 @@ typedef struct rule {
  * other orders cross an undetected uplink several times as often. */
 #define RING_BYTES KIB(768)
 #define RING_HOSTS 16
+#define UNEVEN_RING_BYTES KIB(2) /* for each rank, above which unevenly placed groups do so */
 #define PREDICTED_BYTES KIB(256) /* from which unequal links choose by predicted time */
 /* Rate times latency of the TCP links on which the rules were tuned. */
 #define TUNED_IN_FLIGHT_BYTES KIB(32)
@@ -99,11 +100,11 @@ static const rule rules[] = {
 
     /* Whichever consecutive ranks share a link, a ring crosses it only once per phase. */
     {HKI_ALL_REDUCE, REMOTE | UNEVEN, ANY, KIB(8), "recursive_doubling"},
-    {HKI_ALL_REDUCE, REMOTE | UNEVEN | PER_RANK, ANY, KIB(2), "halving_doubling"},
+    {HKI_ALL_REDUCE, REMOTE | UNEVEN | PER_RANK, ANY, UNEVEN_RING_BYTES, "halving_doubling"},
     {HKI_ALL_REDUCE, REMOTE | UNEVEN, ANY, SIZE_MAX, "ring"},
-    {HKI_REDUCE_SCATTER, REMOTE | UNEVEN | PER_RANK, ANY, KIB(2), "circulant"},
+    {HKI_REDUCE_SCATTER, REMOTE | UNEVEN | PER_RANK, ANY, UNEVEN_RING_BYTES, "circulant"},
     {HKI_REDUCE_SCATTER, REMOTE | UNEVEN, ANY, SIZE_MAX, "ring"},
-    {HKI_REDUCE_SCATTER_V, REMOTE | UNEVEN, ANY, KIB(16), "direct"},
+    {HKI_REDUCE_SCATTER_V, REMOTE | UNEVEN | PER_RANK, ANY, UNEVEN_RING_BYTES, "direct"},
     {HKI_REDUCE_SCATTER_V, REMOTE | UNEVEN, ANY, SIZE_MAX, "ring"},
 
     {HKI_ALL_REDUCE, REMOTE | HOSTS | PER_LINK, ANY, KIB(64), "leaders"},
@@ -336,6 +337,8 @@ static bool rounds_too_often(const hki_algo *a, const hki_call *c)
     if (!hki_op_reduces(c->op) || c->ranks <= 2 || !narrow) return false;
     if (c->dtype == HK_F16 && c->red.scaling) return !(a->traits & HKI_REDUCES_ONCE);
     if (hki_op_scans(c->op)) return !strcmp(a->name, "chain") && c->ranks > LONG_CHAIN;
+    if (a->order == HKI_ORDER_RING && c->layout && c->layout->rounds_per_rank)
+        return hki_choice_bytes(c) <= UNEVEN_RING_BYTES * c->ranks;
     if (chain) return (c->layout ? c->layout->hosts : c->ranks) > LONG_CHAIN;
     return shared && !(a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE | HKI_REDUCES_PER_LEVEL));
 }
