@@ -197,19 +197,23 @@ static uint32_t owner_of(const hki_call *c, uint32_t block, uint32_t operands)
     return by_rank ? l->host[part] : part % operands;
 }
 
-/* Replaces the ranks' inputs with the sums of the model's hosts. */
+/* Replaces the ranks' inputs with the sums of the model's hosts. Of two hosts, the first needs no
+ * step of its own, unless its sum is rounded to 16 bits. */
 static void sum_hosts(summation *s, const hki_layout *l, hki_slice *sums)
 {
-    hki_slice terms[l->most];
+    const bool is_wide = hki_dtype_size(s->plan->call.dtype) >= sizeof(float);
+    uint32_t n = 0;
     for (uint32_t h = 0; h < l->hosts; h++) {
-        const uint32_t n = l->first[h + 1] - l->first[h];
-        HKI_ASSERT(n > 0);
-        for (uint32_t i = 0; i < n; i++)
-            terms[i] = s->src[hki_layout_member(l, h, i)];
-        sums[h] = reduce(s, terms, n);
+        const uint32_t first = n;
+        for (uint32_t m = l->first[h]; m < l->first[h + 1]; m++)
+            sums[n++] = s->src[l->member[m]];
+        if (!h && l->hosts == 2 && is_wide) continue;
+        HKI_ASSERT(n > first);
+        sums[first] = reduce(s, sums + first, n - first);
+        n = first + 1;
     }
     s->src = sums;
-    s->n = l->hosts;
+    s->n = n;
 }
 
 static void reduce_part(hki_plan *p, hki_slice dst, const hki_slice *src, uint32_t n)
@@ -217,9 +221,10 @@ static void reduce_part(hki_plan *p, hki_slice dst, const hki_slice *src, uint32
     const hki_call *c = &p->call;
     summation s = {p, dst, src, n, n};
     hki_slice sums[n];
-    if (c->reference && hki_call_model(c) && has_host_operands(c->reference, c))
+    if (c->reference && hki_call_model(c) && has_host_operands(c->reference, c)) {
         sum_hosts(&s, hosts_of(c), sums);
-    n = s.n;
+        n = hosts_of(c)->hosts;
+    }
     switch (c->reference && n > 2 ? c->reference->order : HKI_ORDER_ANY) {
     case HKI_ORDER_RING:
         by_ring(&s, owner_of(c, dst.first, n));
@@ -243,7 +248,7 @@ static void reduce_part(hki_plan *p, hki_slice dst, const hki_slice *src, uint32
         by_chain(&s);
         break;
     default:
-        hki_plan_reduce(p, dst, s.src, n);
+        hki_plan_reduce(p, dst, s.src, s.n);
     }
 }
 

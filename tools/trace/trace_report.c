@@ -40,9 +40,8 @@ static void ranks(const trace_job *j, const trace_analysis *a, const trace_optio
     for (uint32_t k = 0; k < j->nowners; k++) {
         const trace_owner *w = &j->owners[k];
         const trace_figures *f = &a->ranks[k].figures;
-        fprintf(to, "%-6u %9.3f %9.1f %13.1f %10.1f %10.1f", w->rank,
-                (double)f->time_ns / 1e9, trace_percent(f->span_ns, f->time_ns),
-                trace_percent(f->in_flight_ns, f->time_ns),
+        fprintf(to, "%-6u %9.3f %9.1f %13.1f %10.1f %10.1f", w->rank, (double)f->time_ns / 1e9,
+                trace_percent(f->span_ns, f->time_ns), trace_percent(f->in_flight_ns, f->time_ns),
                 trace_percent(f->exposed_ns, f->time_ns),
                 trace_percent(f->hidden_ns, f->in_flight_ns));
         if (w->is_cut) {
