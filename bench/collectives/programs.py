@@ -43,7 +43,7 @@ def launch_commands(source: Path, cflags: list[str], probe: list[str], args: Nam
     if args.base:
         base = build_base(args)
         return commands | {args.base: hocket_command(source, cflags, base, base / "build", args)}
-    commands |= {text: ["env", text, *ours] for text in args.settings}
+    commands |= {text: ["env", "HOCKET_TRACE_BYTES=64G", text, *ours] for text in args.settings}
     peers = args.peers or ([] if args.settings or args.steps else PEERS)
     for kind in (kind for kind in PEERS if kind.startswith(tuple(peers))):
         if args.tcp and kind == "intel":  # it would pass small messages through shared memory
