@@ -48,7 +48,7 @@ class _Report(NamedTuple):
     idle_steps: float
     untrained_copy: float
     loaded_hash: float
-    start_hash: float
+    start_size: float  # a weighted norm
     values_hash: float
 
 
@@ -235,7 +235,7 @@ class Meetings(ABC):
             idle_steps=detector.idle_steps if idle else 0,
             untrained_copy=idle and self._copied and not detector.saw_training,
             loaded_hash=self._loaded_hash,
-            start_hash=_hash(self._sample(self._start)),
+            start_size=sum(i * abs(x) for i, x in enumerate(self._sample(self._start), 1)),
             values_hash=self._hash_values() if self._loaded_hash else _hash(sample),
         )
 
@@ -248,7 +248,8 @@ class Meetings(ABC):
                     f"LocalSGD: rank {rank} goes on from step {report.steps:.0f}, rank 0 from step "
                     f"{first.steps:.0f}: {remedy}"
                 )
-            if report.start_hash != first.start_hash:
+            # A GPU rounds the outer step differently from a CPU.
+            if abs(report.start_size - first.start_size) > 1e-5 * first.start_size:
                 raise _errors.Invalid(
                     f"LocalSGD: rank {rank} goes on from other weights than rank 0: {remedy}"
                 )

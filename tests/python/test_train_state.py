@@ -93,6 +93,14 @@ def related_weights_on_one_rank(comm):
         outer.step()
 
 
+def other_rounding_on_one_rank(comm):
+    weights, outer = create(comm)
+    descend(weights, outer, 4)
+    if comm.rank == 1:
+        outer._start[0][...] = np.nextafter(outer._start[0], np.float32(np.inf))
+    assert np.isfinite(descend(weights, outer, 8)).all()
+
+
 def noisy_steps(comm):
     """On separable data, the lengths of a classifier's steps span many orders of magnitude."""
     for every in (1, 2, 8):
@@ -214,6 +222,7 @@ def with_comm(_rank, _ranks, _place, case):
         slightly_changed_on_one_rank,
         unrelated_weights_on_one_rank,
         related_weights_on_one_rank,
+        other_rounding_on_one_rank,
         noisy_steps,
         states_of_other_ranks,
         sparse_states,
