@@ -55,10 +55,11 @@ detects_nan 1 'sum -*nan' 2 all_reduce
 detects_nan 2 'gradients: [1-9]' 2 tensor_parallel
 detects_nan 3 'gradients: -*nan' 2 tensor_parallel
 detects_nan 1 'inf from the optimum' 2 sharded_optimizer
-detects_nan 21 'at most inf from' 2 local_sgd
 detects_nan 3 'weights within inf' 4 pipeline
 detects_nan 3 'loss -*nan' 2 fault_tolerant --steps 10
 detects_nan 3 'loss is not finite' 2 train_digits --epochs 1 --data "$examples/data/digits.csv.gz"
 # The root passes the NaN on to all ranks, so that they leave the solver's loop together.
 HOCKET_ALGO=all_reduce:reduce_broadcast detects_nan 3 'residuals within inf' 2 solver_cg
+# Likewise, since local SGD itself refuses ranks whose weights differ.
+HOCKET_ALGO=all_reduce:reduce_broadcast detects_nan 21 'at most inf from' 2 local_sgd
 exit $bad

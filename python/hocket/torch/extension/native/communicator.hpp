@@ -55,7 +55,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<uint64_t> timeout_us{0};
     std::mutex issue_mutex; // guards `order`, and is held until the collective is issued
     IssueOrder order;
-    std::atomic<bool> has_packed{false}; // see Operation::plan_packing
+    std::atomic<bool> has_packed{false};    // see Operation::plan_packing
     std::atomic<bool> has_type_tags{false}; // see tag_of_types
     // Set at exit: neither a future nor a poll shows that an operation has failed.
     std::atomic<bool> keeps_threads_blocked{false};

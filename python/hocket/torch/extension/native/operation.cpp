@@ -38,7 +38,8 @@ int tag_of_types(at::TensorList inputs, at::TensorList outputs, bool ignores_emp
     for (const at::TensorList tensors : {inputs, outputs})
         for (const at::Tensor &tensor : tensors)
             if (const at::ScalarType type = tensor.scalar_type();
-                (type == at::kBool || c10::isFloat8Type(type)) && (tensor.numel() || !ignores_empty))
+                (type == at::kBool || c10::isFloat8Type(type)) &&
+                (tensor.numel() || !ignores_empty))
                 return static_cast<int>(type) << 9;
     return 0;
 }
