@@ -86,7 +86,9 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
         return
     assert codes == [3, 3] and "version" in errors[new_rank], errors
     # The bootstrap root words the error, and names the releases only from 0.6 on.
-    if old.version not in ("0.1", "0.2", "0.3", *(("0.4", "0.5") if new_rank else ())):
+    if old.version == "0.9":  # only its wire version differs
+        assert all("(wire 6)" in error for error in errors), errors
+    elif old.version not in ("0.1", "0.2", "0.3", *(("0.4", "0.5") if new_rank else ())):
         assert all(re.search(r"4 \((release )?0\.4 ", error) for error in errors), errors
 
 

@@ -20,7 +20,8 @@ def test_plans(old: Release, new: Release) -> None:
     else:
         variants += ["--hosts 2+2 --chunk 64", "--hosts 5+2+1 --rates 1,1,0.5"]
     pattern = r"(all_to_all|all_[a-z]+|reduce_scatter|[a-z]+)_(?!test)(\w+)"
-    names = [re.fullmatch(pattern, file.stem) for file in old.source.glob("src/algo/*.c")]
+    stems = [file.stem for file in old.source.glob("src/algo/*.c")]
+    names = [re.fullmatch(pattern, re.sub("^site_", "all_reduce_site_", stem)) for stem in stems]
     algorithms = [name.groups() for name in names if name]
     assert len(algorithms) >= 32
     for op, algorithm in algorithms:
