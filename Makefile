@@ -18,7 +18,7 @@ SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scrip
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-slow check-full test-programs bless rdma-check gpu-check show-check \
 	pictures doctor-check benchmarks recovery why-check jax-check latency-check \
-	torch-differential recovery-loops asan-extension
+	torch-differential torch-progress recovery-loops asan-extension
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 # CMake reads this only for a new build folder. A later change would compile everything again.
 LAUNCHER = CMAKE_C_COMPILER_LAUNCHER="$${CMAKE_C_COMPILER_LAUNCHER-$$(command -v ccache)}"
@@ -46,7 +46,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	latency-check gradient-wire check-slow firewalls wheel-check
+	latency-check gradient-wire check-slow firewalls wheel-check torch-progress
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -277,6 +277,11 @@ torch-versions: all test-python
 # make torch-differential [ARGS="--programs 200 --seed 7"]: random programs on Gloo and on hocket.
 torch-differential: all
 	@scripts/with_torch $(BUILD_DIR) tests/python/differential/main.py $(ARGS)
+
+# make torch-progress [ARGS="--programs 200 --seed 7"] [ARGS="--late '*'"]: whatever ends on Gloo
+# must end in its place.
+torch-progress: all
+	@scripts/with_torch $(BUILD_DIR) tests/python/differential/progress/main.py $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
 # (docs/reference/pytorch.md#tested-frameworks).

@@ -5,6 +5,8 @@ program.py defines a program and generator.py draws one. cluster.py keeps the ra
 which interpreter.py runs the operations; checkpoints.py orders them without the backend.
 groups.py creates subgroups and listening threads. gloo_limits.py lists where Gloo is no reference.
 campaign.py compares, tally.py counts, shrinker.py minimizes a failure, and main.py is the command.
+
+progress/ compares who waits for whom.
 """
 
 import sys

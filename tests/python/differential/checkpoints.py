@@ -27,6 +27,7 @@ class Checkpoints:
     def __init__(self, ranks: int, timeout_s: float) -> None:
         """Call it before forking the ranks."""
         self._counts = multiprocessing.RawArray("q", ranks)
+        self.pids = multiprocessing.RawArray("q", ranks)  # each rank enters its own
         self.timeout_s = timeout_s
 
     def reset(self) -> None:
@@ -45,9 +46,10 @@ class Checkpoints:
     def wait_until_gone(self, ranks: Collection[int]) -> None:
         self.wait(ranks, _GONE, "leave")
 
-    def wait(self, ranks: Collection[int], count: int, what: str) -> None:
-        def late() -> list[int]:
-            return [rank for rank in ranks if self._counts[rank] < count]
+    def late(self, ranks: Collection[int], count: int) -> list[int]:
+        return [rank for rank in ranks if self._counts[rank] < count]
 
-        if not poll(lambda: not late(), self.timeout_s):
-            raise TimeoutError(f"ranks {late()} did not {what} within {self.timeout_s:g} s")
+    def wait(self, ranks: Collection[int], count: int, what: str) -> None:
+        if not poll(lambda: not self.late(ranks, count), self.timeout_s):
+            late = self.late(ranks, count)
+            raise TimeoutError(f"ranks {late} did not {what} within {self.timeout_s:g} s")

@@ -45,6 +45,7 @@ class Backend:
     checkpoint_timeout_s: float = 25.0  # the backend's own error says more, so it comes first
     by_name: bool = False  # the ranks ask for "hocket", not for "gloo"
     settings: str = ""  # a Configuration
+    placement: str = ""  # such as HOCKET_SITE=aab, with a character for each rank
 
 
 class RankFailure(Exception):
@@ -70,9 +71,11 @@ def _serve(
     cpus = list(SETTINGS["cpus"])[ranks % len(SETTINGS["cpus"])]
     settings = Configuration.parse(backend.settings or f"interface=gloo cpus={cpus}")
     os.environ.update(settings.variables(Path(store).parent, rank))
+    os.environ.update({k: v[rank] for k, v in Configuration.parse(backend.placement).items()})
     if settings.get("buffers") == "registered":
         tensors.to_memory = _registered
     warnings.simplefilter("ignore")
+    checkpoints.pids[rank] = os.getpid()
     _detach_inherited_finalizers()
     torch.set_num_threads(1)
     timeout = timedelta(seconds=backend.timeout_s)
@@ -98,6 +101,9 @@ def _serve(
             pipe.send(type(dist.group.WORLD) is dist.ProcessGroup)
             while pipe in wait([pipe, parent.sentinel]):
                 program, expected = pipe.recv()
+                if callable(program):
+                    pipe.send(program(interpreter, expected))
+                    continue
                 # Groups last from one program to the next, if these create them alike.
                 if origin != (program.foreign, program.from_stores) and dist.is_initialized():
                     dist.destroy_process_group()
@@ -122,6 +128,12 @@ class Cluster:
         self._checkpoints: Checkpoints  # set by start()
         self._cleanup = contextlib.ExitStack()
         self.native = False  # whether the backend is a C++ c10d::Backend; set by start()
+
+    def __enter__(self) -> Cluster:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
 
     def start(self) -> Ranks:
         if not self._job:
@@ -152,6 +164,15 @@ class Cluster:
         if any(form in EXIT_CODES for form in leaving.values()):
             self.stop()
         return observations
+
+    def call(self, function: Callable[[Interpreter, Any], Any], argument: Any) -> list[Any]:
+        """Like run, but each rank returns function(its interpreter, argument)."""
+        job = self.start()
+        self._checkpoints.reset()
+        for pipe in job.pipes:
+            with contextlib.suppress(BrokenPipeError):
+                pipe.send((function, argument))
+        return self._receive(job, 1.5 * self._backend.timeout_s, {})
 
     def _await_departure(self, job: Ranks, rank: int, form: str) -> None:
         if form in EXIT_CODES:

@@ -3,10 +3,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import os
 import random
 import time
+from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any
 
@@ -59,7 +61,7 @@ class Interpreter:
         self._backend = backend
         self._reference = reference
         self._timeout = timeout
-        self._checkpoints = checkpoints
+        self.checkpoints = checkpoints
         self._rank = dist.get_rank()
         self._world = World(dist.get_world_size())
         self._groups: dict[tuple[int, ...], Any] = {(): dist.group.WORLD}
@@ -106,6 +108,20 @@ class Interpreter:
             self._release_groups()
         return self._observations
 
+    @contextlib.contextmanager
+    def group(self, members: tuple[int, ...], fresh: bool) -> Iterator[Any]:
+        """All ranks must call it. A fresh group has made no call yet, and ends with the block."""
+        if fresh:
+            members = members or self._world.members(())
+            group = groups.derived(members, self._backend, self._timeout)
+            yield group
+            self._barrier()
+            dist.destroy_process_group(group)
+        else:
+            if members not in self._groups:
+                self._groups[members] = groups.derived(members, self._backend, self._timeout)
+            yield self._groups[members]
+
     def exit_if_due(self) -> None:
         """Ends the process if the last program says so. Call it after reporting the results."""
         if self._exit:
@@ -129,7 +145,7 @@ class Interpreter:
         root = members[step.root]
         if ordered and self._rank != root:
             awaited = [root] if self._rank in members else []
-            self._checkpoints.arrive(self._rank, awaited, "return from an asynchronous call")
+            self.checkpoints.arrive(self._rank, awaited, "return from an asynchronous call")
         if self._rank in members:
             if step.kind == "destroy":
                 OPERATIONS[step.operation].start(self._call(step, index))
@@ -138,9 +154,9 @@ class Interpreter:
             else:
                 self._start(self._call(step, index))
         if ordered and self._rank == root:
-            self._checkpoints.arrive(self._rank)
+            self.checkpoints.arrive(self._rank)
         if step.completion == "output":
-            self._issued[index] = self._checkpoints.arrive(self._rank)
+            self._issued[index] = self.checkpoints.arrive(self._rank)
 
     def _issue(self, call: Call) -> list[Any]:
         with _autograd_mode(call.step):
@@ -163,7 +179,7 @@ class Interpreter:
     def _expect_error(self, call: Call) -> None:
         """Runs a step that needs a departed rank. Its tensors are undefined afterwards."""
         if not gloo_limits.raises_while_leaving(call.step):
-            self._checkpoints.wait_until_gone(self._world.departed)
+            self.checkpoints.wait_until_gone(self._world.departed)
         start = time.monotonic()
         try:
             with _autograd_mode(call.step):
@@ -184,7 +200,7 @@ class Interpreter:
         self._complete_all(involved, step.seed)
         self._settle(program)
         waits = self._rank == step.root and gloo_limits.waits_to_leave(step, self._reference)
-        self._checkpoints.arrive(self._rank, self._world.survivors(()) if waits else [])
+        self.checkpoints.arrive(self._rank, self._world.survivors(()) if waits else [])
 
     def _leave(self, step: Step, index: int) -> Observations:
         self._observe_buffers()
@@ -203,7 +219,7 @@ class Interpreter:
         gc.collect()
 
     def _barrier(self) -> None:
-        self._checkpoints.arrive(self._rank, self._world.survivors(()))
+        self.checkpoints.arrive(self._rank, self._world.survivors(()))
 
     def _group_barrier(self, call: Call) -> None:
         if self._world.is_destroyed(call.step.group):
@@ -224,8 +240,8 @@ class Interpreter:
             seen[key] = values.digest(outputs)
             return expected is None or seen[key] == expected[key]
 
-        self._checkpoints.wait(call.members, self._issued[call.index], "issue an operation")
-        poll(appeared, self._checkpoints.timeout_s / 5)  # peers may be waiting at a checkpoint
+        self.checkpoints.wait(call.members, self._issued[call.index], "issue an operation")
+        poll(appeared, self.checkpoints.timeout_s / 5)  # peers may be waiting at a checkpoint
         self._polled[call.index] = handles
 
     def _settle(self, program: Program) -> None:
