@@ -89,12 +89,12 @@ hk_status hki_algo_plan(const hki_algo *a, const hki_call *c, hki_plan *p)
     if (p->status) return p->status; /* algorithms count on the blocks being there */
     if (c->ranks == 1)
         emit_alone(p, &cut);
-    else if (c->synchronous && c->phase != HKI_PAYLOAD_ONLY)
+    else if (c->synchronous && c->phase != HKI_PAYLOAD_ONLY && c->decoupling != HKI_VOTED)
         hki_emit_synchronous(a, p, &cut);
     else
         a->emit(p, &cut);
     hki_plan_end(p);
-    hki_plan_fuse(p);
+    if (c->decoupling != HKI_VOTED) hki_plan_fuse(p);
     return hki_plan_encode(p);
 }
 

@@ -99,6 +99,12 @@ uint32_t hki_algo_span(const hki_algo *, const hki_call *);
  * noticed: the results would be wrong. Returns plan->status: HK_NO_MEMORY, or HK_INVALID if the
  * algorithm is wrong. */
 hk_status hki_algo_plan(const hki_algo *, const hki_call *, hki_plan *);
+/* Gloo's broadcast tree, in ranks. The root has no parent. Children come largest subtree first. */
+uint32_t hki_gloo_parent(const hki_call *, uint32_t rank);
+uint32_t hki_gloo_children(const hki_call *, uint32_t children[32]);
+/* Returns how many ranks, the first ones, have a part of the vector to complete in Gloo's reduce.
+ */
+uint32_t hki_gloo_reduce_owners(const hki_call *);
 /* Emits the steps of a rooted collective, and the tokens that HK_SYNC_ROOTED adds. */
 void hki_emit_synchronous(const hki_algo *, hki_plan *, const hki_call *);
 

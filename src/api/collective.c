@@ -261,7 +261,8 @@ static HKI_INLINED hki_entry *repeated(hk_comm *comm, const call_args *g, hki_me
 static HKI_INLINED bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
                                      hk_request **request)
 {
-    if (HKI_UNLIKELY(e->may_split)) return false;
+    if (HKI_UNLIKELY(e->needs_task | (e->decoupling && comm->tasks.overtaking.is_seen)))
+        return false;
     return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
            comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&
            (!request || (g->try_now && hki_progress_start(comm->engine)));
@@ -291,6 +292,7 @@ static void apply_tool_flags(unsigned flags, hki_call *c, hk_options *o)
         o->tag -= (int)(origin << HK_TOOL_ORIGIN_SHIFT);
         o->priority = (int)origin;
     }
+    c->gloo_waits = flags & HK_TOOL_GLOO_WAITS && c->synchronous && c->ranks > 2;
     if (flags & HK_TOOL_PAIRWISE_TYPES && hki_op_own_counts(c->op))
         c->pair_type = (uint32_t)hki_mix(c->dtype + 1U, (uint32_t)o->tag) | 1;
 }

@@ -73,7 +73,7 @@ static void apply_copy_profile(hki_shape *s, hki_peer *const *peers)
 static void choose_slots(hk_comm *comm, bool leaves_host, bool oversubscribed)
 {
     hki_shape *s = &comm->routes.shape;
-    s->channels = HKI_CHANNELS + 1;
+    s->channels = HKI_P2P + 1;
     s->oversubscribed = oversubscribed;
     s->sockets = comm->settings.sockets;
     s->slots = comm->settings.slots;

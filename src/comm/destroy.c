@@ -193,7 +193,7 @@ static bool collectives_drained(void *arg)
 {
     const hk_comm *comm = arg;
     const hki_routes *routes = &comm->routes;
-    for (uint32_t c = 0; c < HKI_CHANNELS && !hki_has_failed(&comm->tasks); c++)
+    for (uint32_t c = 0; c < HKI_QUEUES && !hki_has_failed(&comm->tasks); c++)
         for (uint32_t r = 0; r < routes->shape.ranks; r++)
             if (r != routes->shape.rank && routes->port[c]->ops->unread(routes->port[c], r) &&
                 !hki_peer_gone(routes, r, hki_now_us()))

@@ -33,6 +33,16 @@ void hki_run_hand_over(hki_run *r)
         memcpy(r->base[HKI_TEMP] + k * temp, r->base[HKI_TEMP], temp);
 }
 
+void hki_run_switch(hki_run *r, const hki_program *g)
+{
+    HKI_DEBUG_ASSERT(!r->steps_done && !g->temp_bytes);
+    r->program = g;
+    r->done = (uint32_t *)(r->lent + (size_t)g->pipeline.depth * g->plan->nsteps);
+    r->event = false;
+    memset(r->lent, 0, hki_program_done_bytes(g));
+    hki_run_hand_over(r);
+}
+
 static bool hazards_done(const hki_run *r, uint32_t chunk, uint32_t i)
 {
     const hki_hazards *h = &r->program->plan->hazards;
@@ -82,7 +92,7 @@ static hki_go try_in_order(hki_run *r, uint32_t i, passed *p)
     const hki_step *s = &plan->steps[i];
     const uint32_t chunk = r->done[i], waited = r->waiting_for;
     const bool to_send = r->waits_to_send;
-    if (chunk >= r->chunk + r->program->pipeline.depth || (s->nto && p->sends) ||
+    if (chunk >= hki_program_window_end(r->program, r->chunk) || (s->nto && p->sends) ||
         !hazards_done(r, chunk, i) || !lanes_free(p, plan, s, false))
         return HKI_NOT_YET;
     if (r->lends) marks_of(r, chunk)[i] = 0;
@@ -115,7 +125,7 @@ static bool scan(hki_run *r, uint32_t *iteration, passed *p)
                 r->done[i]++;
                 r->steps_done++;
             } else {
-                p->sends |= plan->steps[i].nto != 0;
+                p->sends |= plan->steps[i].nto && !r->program->unordered;
                 lanes_free(p, plan, &plan->steps[i], true);
             }
         }

@@ -10,7 +10,7 @@
  *           step.
  *   event   runs any step whose hazards are done, in up to `depth` chunks at once. Sends keep their
  *           list order, and so do the receives of each lane. A pipelined program (plan/pipeline.h)
- *           always runs on this one.
+ *           always runs on this one. In an `unordered` program, each step goes at its own pace.
  *
  * A chunk is w elements of every block. Temporary blocks have room for `depth` chunks, which take
  * turns.
@@ -67,6 +67,7 @@ typedef struct hki_program {
     size_t temp_bytes; /* of one chunk */
     bool one_piece;    /* a single chunk: contiguous blocks are one piece */
     bool fast_path;    /* possible: every operand of every step is one piece too */
+    bool unordered;    /* decoupled, without temporary blocks: no depth, and no order of sends */
     uint32_t first_sends; /* the first steps that only send, and need nothing from others */
     uint32_t first_chunks; /* for which these steps precede all other sends */
     uint32_t last_send; /* index + 1 of the last step that sends */
@@ -158,6 +159,12 @@ static inline size_t hki_program_temp_bytes(const hki_program *g)
     return hki_min(g->chunks, g->pipeline.depth) * g->temp_bytes;
 }
 
+/* Returns the first chunk that no step may work on while `oldest` is in flight. */
+static inline uint32_t hki_program_window_end(const hki_program *g, uint32_t oldest)
+{
+    return g->unordered ? g->chunks : (uint32_t)hki_min(g->chunks, oldest + g->pipeline.depth);
+}
+
 /* temp: hki_program_temp_bytes. done: hki_program_done_bytes, aligned to 8.
  * The caller calls hki_run_set_lists before the first step. */
 void hki_run_start(hki_run *, const hki_program *, hki_port *, const void *in, void *out,
@@ -176,6 +183,9 @@ static inline void hki_run_restart(hki_run *r, const void *in, void *out, uint64
     r->last_lent = 0;
     r->waiting_for = UINT32_MAX;
 }
+/* Gives a run that has done no step another program for the same buffers and working memory. It is
+ * event-driven from here on. */
+void hki_run_switch(hki_run *, const hki_program *);
 /* Asks the port whether the buffers, so long, can be lent; to be called before the first step, if
  * at all. fetched: also if their readers have to fetch them. */
 void hki_run_lend(hki_run *, size_t in_bytes, size_t out_bytes, bool fetched);

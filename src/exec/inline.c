@@ -112,6 +112,8 @@ uint32_t hki_step_chunks_done(const hki_run *r, uint32_t step)
 bool hki_run_sent(const hki_run *r)
 {
     const hki_program *g = r->program;
+    for (uint32_t i = 0; g->unordered && i < g->last_send; i++)
+        if (g->plan->steps[i].nto && hki_step_chunks_done(r, i) < g->chunks) return false;
     return !g->last_send || hki_step_chunks_done(r, g->last_send - 1) >= g->chunks;
 }
 

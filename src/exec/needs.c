@@ -28,7 +28,7 @@ bool hki_run_needs(const hki_run *r, uint32_t peer)
     for (uint32_t i = 0; i < g->plan->nsteps; i++) {
         const hki_step *s = &g->plan->steps[i];
         const uint32_t c = hki_step_chunks_done(r, i);
-        if (c >= hki_min(g->chunks, r->chunk + g->pipeline.depth) || !transfers(g, s, c)) continue;
+        if (c >= hki_program_window_end(g, r->chunk) || !transfers(g, s, c)) continue;
         if (sends_to(g->plan, s, peer)) return true;
         receives |= hki_step_receives_from(g->plan, s, peer);
     }

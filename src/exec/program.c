@@ -310,6 +310,7 @@ bool hki_program_init(hki_program *g, hki_plan *p, size_t slot_bytes)
     g->chunks = chunks_of(p, g->w);
     g->one_piece = g->chunks <= 1;
     g->fast_path = g->one_piece && !g->pipeline.lag;
+    g->unordered = p->call.decoupling && !p->blocks[HKI_TEMP].n;
     g->fold = hki_op_reduces(p->call.op) ? hki_fold_find(p->call.dtype, &p->call.red)
                                          : (hki_folder){0};
     if (p->call.codec) {

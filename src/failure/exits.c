@@ -94,7 +94,7 @@ static bool waits_long(const hk_request *t, uint64_t now_us)
 static bool collective_needs(const hki_tasks *tasks, uint32_t rank, bool ended, uint64_t now_us)
 {
     const bool remote = !hki_routes_local(tasks->routes, rank);
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+    for (uint32_t c = 0; c < HKI_QUEUES; c++) {
         const hk_request *t = tasks->channels[c].head;
         if (!t) continue;
         if (ended && ended_before(tasks, rank, t->seq)) return true;

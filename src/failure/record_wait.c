@@ -22,7 +22,7 @@ static uint64_t awaited_us(const hk_request *t, uint64_t now_us)
 static hk_request *oldest_collective(const hki_tasks *tasks)
 {
     hk_request *oldest = NULL;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+    for (uint32_t c = 0; c < HKI_QUEUES; c++) {
         hk_request *head = tasks->channels[c].head;
         if (head && (!oldest || head->seq < oldest->seq)) oldest = head;
     }

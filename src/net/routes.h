@@ -10,7 +10,7 @@
 
 #include "net/control/board.h"
 
-#define HKI_PORTS (3 + HKI_WORKER_CHANNELS) /* the most channels of a communicator */
+#define HKI_PORTS (4 + HKI_WORKER_CHANNELS) /* the most channels of a communicator */
 
 typedef struct hki_routes {
     hki_shape shape;
@@ -92,6 +92,14 @@ static inline uint64_t hki_peer_waits(const hki_routes *r, uint32_t rank, uint64
 {
     hki_board *b = hki_routes_board(r, rank);
     return b->ops->waits(b, rank, now_us, waiting_for);
+}
+
+static inline bool hki_peer_overtakes(const hki_routes *r, uint32_t rank)
+{
+    hki_board *b = hki_routes_board(r, rank);
+    if (b->ops->overtakes) return b->ops->overtakes(b, rank);
+    const hki_bulletin *its = b->ops->bulletin(b, rank);
+    return its && atomic_load(&its->overtakes);
 }
 
 /* These ask all boards, as hki_board_ops says. */

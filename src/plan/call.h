@@ -105,6 +105,14 @@ typedef enum __attribute__((packed)) hki_phase {
     HKI_PAYLOAD_ONLY /* the counts are known to agree, so an empty transfer needs no token */
 } hki_phase;
 
+/* How a plan avoids waiting for ranks that Gloo does not need: see tune/decoupling.h. */
+typedef enum __attribute__((packed)) hki_decoupling {
+    HKI_COUPLED,  /* it does not: it may wait for any rank */
+    HKI_BUFFERED, /* it sends to ranks that it does not wait for, so it must copy all payload */
+    HKI_PAIRWISE, /* it sends only to ranks that it waits for */
+    HKI_VOTED     /* likewise, in a step for each rank. Votes take the place of its tokens */
+} hki_decoupling;
+
 typedef struct hki_call {
     hki_op op;
     uint32_t ranks, rank, root;
@@ -117,6 +125,8 @@ typedef struct hki_call {
     const size_t *out_counts, *out_displs;
     bool in_place;
     bool synchronous; /* a rooted collective under HK_SYNC_ROOTED */
+    bool gloo_waits;  /* and under HK_TOOL_GLOO_WAITS, with more than two ranks */
+    hki_decoupling decoupling;
     hki_phase phase;
     bool has_origins;   /* under HK_TOOL_ORIGINS */
     uint32_t pair_type; /* under HK_TOOL_PAIRWISE_TYPES, a hash of type and tag; otherwise 0 */

@@ -74,9 +74,10 @@ static bool provide(const hki_store *have, hki_store *next, size_t want)
     return want <= have->bytes || hki_store_grow(next, want);
 }
 
-static bool provide_for(hki_tasks *tasks, const hki_program *g)
+static bool provide_for(hki_tasks *tasks, const hki_entry *e, const hki_program *g)
 {
-    for (hki_channel *ch = tasks->channels; ch < tasks->channels + HKI_CHANNELS; ch++)
+    const uint32_t channels = hki_may_overtake(tasks, e) ? HKI_QUEUES : HKI_CHANNELS;
+    for (hki_channel *ch = tasks->channels; ch < tasks->channels + channels; ch++)
         if (!provide(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g)) ||
             !provide(&ch->done, &ch->next_done, hki_program_done_bytes(g)))
             return false;
@@ -87,10 +88,11 @@ bool hki_task_prepare(hki_tasks *tasks, hki_entry *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     if (HKI_LIKELY(e->prepared)) return true;
-    e->prepared = provide_for(tasks, &e->program) &&
+    e->prepared = provide_for(tasks, e, &e->program) &&
+                  (!e->tree || provide_for(tasks, e, &e->tree->program)) &&
                   (!e->may_split || hki_parallel_prepare(tasks)) &&
-                  (!e->rounds || (provide_for(tasks, &e->rounds[0].program) &&
-                                  provide_for(tasks, &e->rounds[1].program)));
+                  (!e->rounds || (provide_for(tasks, e, &e->rounds[0].program) &&
+                                  provide_for(tasks, e, &e->rounds[1].program)));
     return e->prepared; /* stores only grow */
 }
 
@@ -120,7 +122,8 @@ void hki_task_begin_run(hk_request *t, const void *in, void *out)
     hki_channel *ch = &tasks->channels[t->channel];
     const hki_program *g = hki_task_program(t);
     void *temp = take(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g));
-    void *done = take(&ch->done, &ch->next_done, hki_program_done_bytes(g));
+    const size_t of_tree = t->entry->tree ? hki_program_done_bytes(&t->entry->tree->program) : 0;
+    void *done = take(&ch->done, &ch->next_done, hki_max(hki_program_done_bytes(g), of_tree));
     hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);
     hki_run_set_origin(&t->run, t->origin);
     hki_run_set_lists(&t->run, ch->lists, tasks->routes->shape.ranks);

@@ -3,7 +3,9 @@
 #ifndef HKI_CHANNEL_H
 #define HKI_CHANNEL_H
 
+#include "task/overtaking.h"
 #include "task/plan_cache.h"
+#include "task/vote.h"
 
 struct hki_tasks;
 
@@ -22,6 +24,8 @@ typedef struct hki_channel {
     hki_store temp, done;           /* of the task that runs */
     hki_store next_temp, next_done; /* larger ones, for a task that waits */
     void **lists;                   /* for hki_run_set_lists */
+    hki_call_port port;             /* of the head, if it is decoupled */
+    hki_vote vote;                  /* of the head, if it is voted */
 } hki_channel;
 
 /* Sets the first channel of the next collective on high-latency links. Each channel then carries

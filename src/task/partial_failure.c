@@ -80,7 +80,7 @@ static void fail_selected(hki_tasks *tasks, uint32_t rank, hk_status status)
 void hki_tasks_fail_collectives(hki_tasks *tasks, hk_status status)
 {
     fail_selected(tasks, HKI_ALL_COLLECTIVES, status);
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
+    for (uint32_t c = 0; c < HKI_QUEUES; c++)
         tasks->channels[c].head = tasks->channels[c].tail = tasks->channels[c].ahead = NULL;
 }
 

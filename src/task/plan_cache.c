@@ -2,14 +2,16 @@
 #include "task/plan_cache.h"
 
 #include "algo/order.h"
-#include "net/net.h"
+#include "net/shm/shm_area.h"
 #include "plan/resize.h"
+#include "tune/decoupling.h"
 #include "tune/window.h"
 
 #include <stdio.h>
 #include <string.h>
 
 enum { MIN_CHUNKS = 3, CHUNKS_PER_STREAM = 3, SPLIT_CHUNKS = 8, SPLIT_MESSAGE_BYTES = 64 << 10 };
+enum { RING_READERS = 32 }; /* half the messages that a ring in shared memory can hold */
 
 static uint64_t hash_counts(uint64_t h, const hki_call *c)
 {
@@ -80,14 +82,39 @@ hk_status hki_cache_choose(const hki_cache *cache, hki_call *c, hki_wish wish,
     return hki_choose(c, cache->where, cache->tuned, wish, cache->strict, algo, error);
 }
 
+static void free_programs(hki_round **rounds, uint32_t n)
+{
+    for (uint32_t k = 0; *rounds && k < n; k++) {
+        hki_program_fini(&(*rounds)[k].program);
+        hki_plan_fini(&(*rounds)[k].plan);
+    }
+    hki_free(*rounds);
+    *rounds = NULL;
+}
+
 static void free_rounds(hki_entry *e)
 {
-    for (uint32_t k = 0; e->rounds && k < 2; k++) {
-        hki_program_fini(&e->rounds[k].program);
-        hki_plan_fini(&e->rounds[k].plan);
-    }
-    hki_free(e->rounds);
-    e->rounds = NULL;
+    free_programs(&e->rounds, 2);
+    free_programs(&e->tree, 1);
+}
+
+/* A forced algorithm runs as it is. */
+static hki_decoupling decoupling_of(const hki_cache *cache, const hki_entry *e, const hki_call *c)
+{
+    if (HKI_LIKELY(!c->gloo_waits) || (e->key.wish && e->key.wish < HKI_WISH_NOT))
+        return HKI_COUPLED;
+    return hki_decoupling_of(c, e->usual, hki_message_bytes(c, cache->link, cache->slot_bytes));
+}
+
+/* Returns false without memory. */
+static bool build_tree(hki_entry *e, hki_call c)
+{
+    if (e->decoupling != HKI_VOTED) return true;
+    c.decoupling = HKI_VOTED;
+    hki_round *r = e->tree = hki_alloc(sizeof *e->tree);
+    return r && !hki_algo_plan(hki_decoupled_algo(&c), &c, &r->plan) &&
+           !hki_plan_hazards(&r->plan) &&
+           hki_program_init(&r->program, &r->plan, e->program.slot_bytes);
 }
 
 /* An all_reduce that can encode has two rounds, and the second reads only the output. With several
@@ -126,6 +153,17 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
         planned.layout = hki_call_model(&planned);
         planned.reference = NULL;
     }
+    e->key = *key;
+    e->usual = algo;
+    e->decoupling = decoupling_of(cache, e, c);
+    if (e->decoupling == HKI_VOTED) {
+        planned.synchronous = false;
+    } else if (e->decoupling) {
+        planned.decoupling = e->decoupling;
+        planned.layout = c->layout;
+        planned.reference = NULL;
+        algo = hki_decoupled_algo(&planned);
+    }
     HKI_ASSERT(!hki_algo_objection(algo, &planned));
     planned.slots = hki_window_slots(algo, &planned, cache->where, cache->slot_bytes);
     status = hki_algo_plan(algo, &planned, &e->plan);
@@ -136,9 +174,8 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
         return status == HK_NO_MEMORY ? status : HK_UNSUPPORTED;
     }
     if (!hki_program_init(&e->program, &e->plan, message_bytes(cache, e, c)) ||
-        !build_rounds(e, algo, &planned))
+        !build_rounds(e, algo, &planned) || !build_tree(e, planned))
         return HK_NO_MEMORY;
-    e->key = *key;
     e->algo = algo;
     const bool hints = c->rank == 0 && !hki_call_model(c);
     e->site_gain = hints ? hki_site_gain(algo, c, key->wish, cache->strict) : 0;
@@ -146,10 +183,22 @@ static hk_status build(hki_cache *cache, hki_entry *e, const hki_key *key, const
     return HK_OK;
 }
 
+/* Local ranks read one ring, in which an unread message keeps its place. So a scatter that does not
+ * fit into it must not send to a late rank. */
+static bool may_fill_ring(const hki_cache *cache, const hki_entry *e, const hki_call *c)
+{
+    if (!e->decoupling || (c->op != HKI_SCATTER && c->op != HKI_SCATTER_V)) return false;
+    if (c->rank != c->root || e->plan.longest * e->program.elem_bytes <= HKI_SHM_OVERFLOW)
+        return false;
+    return c->ranks > RING_READERS || hki_in_bytes(c) > c->slots * cache->slot_bytes;
+}
+
 static void describe_counts(const hki_cache *cache, hki_entry *e, const hki_call *c)
 {
     e->split = split_of(cache, &e->program, c);
-    e->may_split = e->plan.longest >= e->split.least_elems;
+    e->may_split = e->plan.longest >= e->split.least_elems && !e->plan.call.decoupling;
+    e->is_gated = may_fill_ring(cache, e, c);
+    e->needs_task = e->may_split || e->is_gated || e->tree;
     if (e->may_split) e->prepared = false;
     e->signature.count = hki_signature_count(c);
     e->fingerprint = hki_mix(e->seed, e->signature.count);
@@ -175,10 +224,17 @@ static bool has_same_parts(const hki_entry *e, const hki_call *c)
     return e->algo->parts(&planned) == e->plan.call.parts;
 }
 
+static bool has_same_owners(const hki_entry *e, const hki_call *c)
+{
+    return hki_gloo_reduce_owners(&e->plan.call) == hki_gloo_reduce_owners(c);
+}
+
 bool hki_cache_resize(hki_cache *cache, hki_entry *e, const hki_call *c)
 {
     const size_t bytes = hki_choice_bytes(c);
-    if (e->pins || e->rounds || bytes < e->sizes.first || bytes > e->sizes.last ||
+    if (e->pins || e->rounds || e->tree || bytes < e->sizes.first || bytes > e->sizes.last ||
+        decoupling_of(cache, e, c) != e->decoupling ||
+        (e->decoupling && c->op == HKI_REDUCE && !has_same_owners(e, c)) ||
         (e->algo->parts && c->ranks > 1 && !has_same_parts(e, c)) ||
         !hki_plan_resizable(&e->plan, c))
         return false;
@@ -258,7 +314,7 @@ static inline uint64_t make_key(hki_key *key, const hki_call *c, hki_wish wish, 
     key->op = (uint8_t)c->op;
     key->dtype = (uint8_t)c->dtype;
     key->form = (uint8_t)(c->in_place | c->phase << 1 | c->synchronous << 3 | c->has_origins << 4 |
-                          !!c->pair_type << 5);
+                          !!c->pair_type << 5 | c->gloo_waits << 6);
     key->size_class = size_class;
     key->root = c->root;
     key->redop = (uintptr_t)c->redop;

@@ -17,7 +17,7 @@
 /* The arguments of a call, without its counts. */
 typedef struct hki_key {
     uint8_t op, dtype, size_class;
-    uint8_t form; /* in_place, phase and synchronous */
+    uint8_t form; /* in_place, phase and the flags */
     uint32_t root;
     uintptr_t redop;
     int64_t tag;
@@ -42,6 +42,9 @@ typedef struct hki_entry {
     hki_split split;
     double site_gain;  /* hki_site_gain, on rank 0 */
     hki_round *rounds; /* two, or NULL */
+    const hki_algo *usual; /* `algo`, unless the plan is decoupled */
+    hki_decoupling decoupling;
+    hki_round *tree; /* with HKI_VOTED, what runs if a rank is late */
     hki_signature signature;
     uint64_t seed, fingerprint; /* of the signature; without sequence */
     /* Unique in the communicator, and new after each build or resize: tells a changed entry from
@@ -50,6 +53,8 @@ typedef struct hki_entry {
     uint64_t first_built; /* its value after the last build */
     bool prepared;  /* working memory for it was provided */
     bool may_split; /* it has a block that is split */
+    bool is_gated;  /* it may send to a local rank only once that has entered the call */
+    bool needs_task; /* it is split, gated or voted: it has no fast path, and never sends ahead */
     bool stray;     /* not in the cache: freed after use */
 } hki_entry;
 

@@ -15,7 +15,8 @@ typedef enum hki_task_kind {
     HKI_TASK_RECV,
     HKI_TASK_GROUP
 } hki_task_kind;
-#define HKI_CHANNELS 2          /* of collectives */
+#define HKI_CHANNELS 2          /* to which collectives are assigned */
+#define HKI_QUEUES 3            /* these and HKI_OVERTAKING_CHANNEL */
 #define HKI_ANY_RANK UINT32_MAX /* the peer of a receive that takes a message from anybody */
 
 /* How far a collective has come that changes its channel: see channel.c. */

@@ -19,13 +19,14 @@ bool hki_tasks_open(hki_tasks *tasks)
 {
     const uint32_t ranks = tasks->routes->shape.ranks;
     tasks->record.entry = &tasks->record.private_entry;
-    for (uint8_t c = 0; c < HKI_CHANNELS; c++) {
-        hki_channel *ch = &tasks->channels[c];
-        ch->lists = hki_alloc(hki_run_lists_length(ranks) * sizeof *ch->lists);
+    for (hki_channel *ch = tasks->channels; ch < tasks->channels + HKI_QUEUES; ch++) {
+        ch->lists = hki_alloc(hki_run_lists_length(ranks) * sizeof *ch->lists + ranks);
         if (!ch->lists) return false;
+        hki_call_port_init(&ch->port, ch->lists + hki_run_lists_length(ranks));
+    }
+    for (uint8_t c = 0; c < HKI_CHANNELS; c++)
         tasks->fast_path[c] =
             (hk_request){.tasks = tasks, .kind = HKI_TASK_COLLECTIVE, .channel = c, .held = true};
-    }
     if (!hki_p2p_open(tasks)) return false;
     hki_ways_open(tasks);
     return true;
@@ -34,7 +35,7 @@ bool hki_tasks_open(hki_tasks *tasks)
 void hki_tasks_close(hki_tasks *tasks)
 {
     HKI_ASSERT(!tasks->first && !tasks->unfinished && !tasks->calls && !tasks->p2p.open);
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+    for (uint32_t c = 0; c < HKI_QUEUES; c++) {
         hki_channel *ch = &tasks->channels[c];
         hki_free(ch->temp.at);
         hki_free(ch->done.at);
@@ -136,6 +137,7 @@ static void lend(hki_tasks *tasks, hk_request *t)
 {
     t->run.port->streams = false;
     if (HKI_LIKELY(hki_max(t->in_bytes, t->out_bytes) < HKI_LEND)) return;
+    if (t->entry->decoupling == HKI_BUFFERED) return;
     const hki_way way = hki_ways_begin(tasks, t);
     const bool fetched = way == HKI_WAY_FETCHED;
     t->run.port->streams = way == HKI_WAY_STREAMED;
@@ -174,7 +176,7 @@ static void start(hki_tasks *tasks, hk_request *t)
 uint64_t hki_tasks_finished(const hki_tasks *tasks)
 {
     uint64_t seq = tasks->seq;
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
+    for (uint32_t c = 0; c < HKI_QUEUES; c++)
         if (tasks->channels[c].head) seq = hki_min(seq, tasks->channels[c].head->seq - 1);
     return seq;
 }
@@ -311,21 +313,23 @@ void hki_tasks_fail(hki_tasks *tasks, hk_status status)
         next = hki_task_next(t);
         if (t->kind != HKI_TASK_GROUP) hki_task_finish(t, status); /* groups end with members */
     }
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++)
+    for (uint32_t c = 0; c < HKI_QUEUES; c++)
         tasks->channels[c].head = tasks->channels[c].tail = tasks->channels[c].ahead = NULL;
     hki_p2p_forget_tasks(tasks);
 }
 
-/* May this task, which waits for the channel, send first? Only if it needs none of the channel's
- * memory for that, as the one that runs uses it. */
-static bool may_send_first(const hki_channel *ch, hk_request *t)
+/* May the task behind `before`, which waits for the channel, send first? Only if it needs none of
+ * the channel's memory for that, as the one that runs uses it. */
+static bool may_send_first(const hki_channel *ch, const hk_request *before)
 {
-    if (t->transit == HKI_IN_TRANSIT) return false;
+    hk_request *t = before->queue;
+    if (!t || t->transit == HKI_IN_TRANSIT || before->entry->tree) return false;
     const hki_program *g = hki_task_program(t);
+    if (t->entry->decoupling && !hki_may_send_before_overtaking(t, before)) return false;
     const size_t most = t->tasks->routes->port[t->channel]->ops->hold ? HKI_AHEAD : HKI_LEND - 1;
     return t->sends_first ||
            (g->first_sends && hki_payload_is_direct(t) && t->tasks->executor != HKI_EVENT &&
-            !t->entry->may_split && t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
+            !t->entry->needs_task && t->seq - ch->head->seq <= (uint64_t)AHEAD * HKI_CHANNELS &&
             (g->pipeline.lag || hki_max(t->in_bytes, t->out_bytes) <= most) &&
             hki_program_temp_bytes(g) <= ch->temp.bytes &&
             hki_program_done_bytes(g) <= ch->done.bytes && hki_task_clear(t));
@@ -351,21 +355,48 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
 {
     hk_request *t = ch->ahead ? ch->ahead : ch->head;
     hki_port *port = tasks->routes->port[t->channel];
-    if (t->seq - ch->head->seq > AHEAD / 2 * HKI_CHANNELS || !t->queue ||
-        !may_send_first(ch, t->queue))
-        return;
+    if (t->seq - ch->head->seq > AHEAD / 2 * HKI_CHANNELS || !may_send_first(ch, t)) return;
     if (port->ops->hold) port->ops->hold(port, true);
-    while (send_first(tasks, t) && t->queue && may_send_first(ch, t->queue)) {
+    while (send_first(tasks, t) && may_send_first(ch, t)) {
         ch->ahead = t = t->queue;
         tasks->engine->progress++;
     }
     if (port->ops->hold) port->ops->hold(port, false);
 }
 
+static inline hki_run_state run_steps(hk_request *t)
+{
+    hki_channel *ch = &t->tasks->channels[t->channel];
+    const uint32_t before = t->run.steps_done;
+    if (t->queue && !t->staged) send_ahead(t->tasks, ch);
+    const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
+    if (t->run.steps_done != before) t->tasks->engine->progress++;
+    return state;
+}
+
+hki_run_state hki_task_run(hk_request *t)
+{
+    if (HKI_LIKELY(!t->entry->decoupling)) return run_steps(t);
+    hki_channel *ch = &t->tasks->channels[t->channel];
+    if (t->run.port != &ch->port.part.port) {
+        hki_call_port_attach(&ch->port, t);
+        if (t->entry->tree) hki_vote_begin(&ch->vote, t);
+    }
+    if (!t->entry->tree) return run_steps(t);
+    const hki_run_state voting = hki_vote_run(&ch->vote, t);
+    if (voting != HKI_RUN_DONE) return voting;
+    if (t->is_split) return hki_parallel_run(t);
+    const hki_run_state state = run_steps(t);
+    return state == HKI_RUN_DONE ? hki_vote_collect(&ch->vote, t) : state;
+}
+
 static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
 {
     hk_request *t = ch->head;
     if (HKI_UNLIKELY(t->transit == HKI_IN_TRANSIT)) return HKI_RUN_DONE;
+    if (HKI_UNLIKELY(tasks->channels[HKI_OVERTAKING_CHANNEL].head != NULL) &&
+        hki_awaits_overtaker(t))
+        return HKI_RUN_BLOCKED;
     if (HKI_UNLIKELY(t->staged != NULL)) {
         if (!t->staged->host_access) return hki_staging_run(t);
         if (!hki_staging_poll_stream(t)) return HKI_RUN_BLOCKED;
@@ -373,14 +404,9 @@ static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
     if (!t->started) {
         if (!t->sends_first && !hki_task_clear(t)) return HKI_RUN_BLOCKED;
         start(tasks, t);
-        if (HKI_UNLIKELY(t->entry->may_split)) hki_parallel_start(t);
+        if (HKI_UNLIKELY(t->entry->may_split) && !t->entry->tree) hki_parallel_start(t);
     }
-    if (HKI_UNLIKELY(t->is_split)) return hki_parallel_run(t);
-    const uint32_t before = t->run.steps_done;
-    if (t->queue) send_ahead(tasks, ch);
-    const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
-    if (t->run.steps_done != before) tasks->engine->progress++;
-    return state;
+    return HKI_UNLIKELY(t->is_split) ? hki_parallel_run(t) : hki_task_run(t);
 }
 
 void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)
@@ -422,7 +448,7 @@ void hki_task_post(hki_tasks *tasks, hk_request *t)
     if (hki_stopped(tasks) || tasks->executor == HKI_EVENT || !hki_payload_is_direct(t) ||
         t->transit || t->seq - ch->head->seq > BATCH * HKI_CHANNELS ||
         !t->entry->program.first_sends || hki_max(t->in_bytes, t->out_bytes) > HKI_AHEAD ||
-        t->entry->may_split)
+        t->entry->needs_task || tasks->channels[HKI_OVERTAKING_CHANNEL].head)
         return hki_task_run_channel(tasks, t->channel);
     if (ch->head != t || !hki_task_clear(t)) return;
     start(tasks, t);
@@ -492,6 +518,10 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
         count(tasks, t);
         return true;
     }
+    if (state == HKI_RUN_FAILED && e->decoupling && t->run.status == HK_MISMATCH) {
+        state = HKI_RUN_BLOCKED; /* the message may be of a later call: the task finds out */
+        t->run.racing_origin = t->run.origin;
+    }
     e->pins++;
     *task = hki_task_new(tasks, HKI_TASK_COLLECTIVE);
     **task = *t;
@@ -505,7 +535,8 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
 void hki_task_pump(hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+    if (tasks->unfinished > 1 && tasks->flags & HK_TOOL_GLOO_WAITS) hki_overtake(tasks);
+    for (uint32_t c = 0; c < HKI_QUEUES; c++) {
         hki_channel *ch = &tasks->channels[c];
         if (!ch->head) continue;
         const hk_request *t = ch->head;

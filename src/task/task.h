@@ -25,7 +25,7 @@
 #define HKI_NO_LIMIT_US (UINT64_MAX / 16)
 #define HKI_LEND 2048 /* bytes of a buffer from which it is worth asking whether it can be lent */
 #define HKI_AHEAD 8192 /* bytes up to which a task may send before its channel is free */
-#define HKI_P2P HKI_CHANNELS /* the channel of send and recv */
+#define HKI_P2P HKI_QUEUES /* the channel of send and recv */
 
 typedef enum hki_executor { HKI_AUTO, HKI_INLINE, HKI_EVENT } hki_executor;
 
@@ -77,7 +77,7 @@ struct hki_tasks {
     hki_stats *stats;           /* NULL unless statistics or a trace are wanted */
     uint64_t seq, history_hash; /* collectives issued; the fingerprint of all of them */
     const hk_request *shown;    /* the task whose wait the status block shows, or NULL */
-    hki_channel channels[HKI_CHANNELS];
+    hki_channel channels[HKI_QUEUES];
     hk_request *first, *last; /* unfinished, in issue order */
     hk_request *free;
     hk_request fast_path[HKI_CHANNELS]; /* what hki_task_fast_path runs; never in a list */
@@ -101,6 +101,7 @@ struct hki_tasks {
     const hk_request *blocked_on; /* what a thread waits for without a limit, or NULL */
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
     hki_parallel parallel;
+    hki_overtaking overtaking;
     uint64_t paused_seq;  /* collectives from this one on do not start; 0: none */
     bool is_unobserved;   /* the link probe's: no flight record or profiler sees its calls */
     uint64_t in_transit;  /* tasks that have yet to move to the bulk channel */
@@ -191,6 +192,14 @@ void hki_task_pump(hki_tasks *);
 
 /* Channels overtake each other: the last collective up to which all have finished. */
 uint64_t hki_tasks_finished(const hki_tasks *);
+
+/* Returns whether a call of this entry can finish while an earlier one waits for a late rank. */
+static inline bool hki_may_overtake(const hki_tasks *tasks, const hki_entry *e)
+{
+    return e->decoupling || (!e->program.chunks && tasks->flags & HK_TOOL_GLOO_WAITS);
+}
+/* Continues the run of a channel's head, which has begun. */
+hki_run_state hki_task_run(hk_request *);
 
 static inline bool hki_is_broken(const hki_tasks *tasks) { return tasks->health == HKI_ALL_FAILED; }
 /* Returns whether at least its collectives have failed. */

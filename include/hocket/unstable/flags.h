@@ -18,8 +18,15 @@
 /* A call on pinned or managed memory waits only for a stream that it names. A kernel on the default
  * stream, such as NCCL's, may be waiting for a rank that first needs this call. */
 #define HK_TOOL_NO_DEFAULT_STREAM 0x80000U
+/* With HK_SYNC_ROOTED: a collective waits only for the ranks that it waits for in Gloo, also behind
+ * one pending collective. */
+#define HK_TOOL_GLOO_WAITS 0x1000000U
+/* With the flag above: a large broadcast keeps to Gloo's tree, since other pairs of ranks may be
+ * unable to connect. It is enough if one rank sets this. */
+#define HK_TOOL_GLOO_TREE 0x2000000U
 
 #define HK_TOOL_FLAGS                                                                              \
-    (HK_TOOL_OWN_EVENTS | HK_TOOL_PAIRWISE_TYPES | HK_TOOL_ORIGINS | HK_TOOL_NO_DEFAULT_STREAM)
+    (HK_TOOL_OWN_EVENTS | HK_TOOL_PAIRWISE_TYPES | HK_TOOL_ORIGINS | HK_TOOL_NO_DEFAULT_STREAM |   \
+     HK_TOOL_GLOO_WAITS | HK_TOOL_GLOO_TREE)
 
 #endif

@@ -61,6 +61,7 @@ void hki_remote_describe_call(const hki_tcp_comm *c, hki_frame *f)
 {
     const hki_bulletin *own = hki_tcp_remote(c)->board.bulletin;
     const uint64_t entered = atomic_load_explicit(&own->entered, memory_order_relaxed);
+    f->overtakes = atomic_load_explicit(&own->overtakes, memory_order_relaxed);
     for (uint64_t k = 0; k < HKI_KNOWN && k < entered; k++) {
         const hki_call_record *r = &own->records[(entered - k) % HKI_RECORDS];
         if (r->fingerprint != f->fingerprint) continue;
@@ -72,6 +73,7 @@ void hki_remote_describe_call(const hki_tcp_comm *c, hki_frame *f)
 
 void hki_remote_record_call(hki_remote *c, uint32_t peer, const hki_frame *f)
 {
+    c->others[peer].overtakes |= f->overtakes;
     if (!f->seq) return;
     hki_call_record *r = &c->others[peer].known[f->seq % HKI_KNOWN];
     if (r->seq > f->seq) return;

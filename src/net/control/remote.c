@@ -284,6 +284,12 @@ static bool alarmed(hki_board *b)
     return hki_remote_failed(b, &n, 0);
 }
 
+/* Only the messages of TCP tell. */
+static bool overtakes(hki_board *b, uint32_t rank)
+{
+    return b->transport != &hki_transport_tcp || hki_remote_of(b)->others[rank].overtakes;
+}
+
 static bool has_ended(hki_board *b, uint32_t rank)
 {
     const hki_remote *c = hki_remote_of(b);
@@ -375,6 +381,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .send_setup = send_setup,
                                   .round_trip_us = round_trip_us,
                                   .has_ended = has_ended,
+                                  .overtakes = overtakes,
                                   .is_reconnecting = is_reconnecting,
                                   .is_disconnected = is_disconnected,
                                   .is_refusing = is_refusing,

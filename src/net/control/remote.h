@@ -21,6 +21,7 @@ typedef struct hki_remote_peer {
     bool left;            /* it said goodbye */
     bool disconnected;    /* it has sent a final RESET: it lives, but the pair cannot continue */
     bool told_end;        /* the failure report went out on the control link */
+    bool overtakes;       /* as its data frames say */
     uint64_t lost_us;     /* a link to it broke, or it left */
     uint64_t notified_us; /* it was last sent a final RESET */
     uint64_t setup_us;    /* the transport last sent it a setup message */

@@ -47,7 +47,7 @@
  * The engine's lock guards an area and its ports on this side, and is held in all calls. There is
  * no lock between processes: data from another rank may be in the middle of a change, or wrong.
  *
- * The rings of channels 0 and 1 are page-aligned. Each has (slots + 1) * slot bytes, rounded up
+ * The rings of channels 0 to 2 are page-aligned. Each has (slots + 1) * slot bytes, rounded up
  * to a power of two. A ring of the last channel has 2 MiB / local ranks, rounded down to a power
  * of two, or the minimum for a single local rank. A message there has at most 64 KiB and one
  * record.

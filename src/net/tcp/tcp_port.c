@@ -47,6 +47,11 @@ static bool is_striped(const hki_tcp_port_t *p, size_t bytes)
     return hki_is_striped(p->comm, bytes) && !p->is_worker;
 }
 
+static bool is_usual(const hki_tcp_comm *c, uint32_t channel)
+{
+    return channel != HKI_OVERTAKING_CHANNEL || channel + 1 == c->shape.channels;
+}
+
 /* A connection takes three round trips. So with a high latency, the first link of a channel opens
  * those of the others too, while there are descriptors to spare. */
 static hki_link *dial_first(const hki_tcp_port_t *p, uint32_t peer)
@@ -54,7 +59,8 @@ static hki_link *dial_first(const hki_tcp_port_t *p, uint32_t peer)
     hki_tcp_comm *c = p->comm;
     hki_link *l = hki_tcp_dial_rank(c, peer, p->channel, 0);
     for (uint32_t channel = 0; l && c->shape.latency_ns && channel < c->shape.channels; channel++)
-        if (hki_tcp_has_spare_descriptors()) hki_tcp_dial_rank(c, peer, channel, 0);
+        if (is_usual(c, channel) && hki_tcp_has_spare_descriptors())
+            hki_tcp_dial_rank(c, peer, channel, 0);
     return l;
 }
 
@@ -376,7 +382,7 @@ static hki_go connect_peer(hki_port *port, uint32_t peer)
     if (!hki_shared_link(p->comm, peer)) dial(p->comm, peer, hki_tcp_shared(p->comm), 0);
     if (!dialed(p, peer, 0)) worst = dial(p->comm->control, p->comm->peers[peer]->process, 0, 0);
     for (uint32_t channel = 0; channel < p->comm->shape.channels && !dialed(p, peer, 0); channel++)
-        worst = hki_max(worst, dial(p->comm, peer, channel, 0));
+        if (is_usual(p->comm, channel)) worst = hki_max(worst, dial(p->comm, peer, channel, 0));
     return worst ? (hki_go)worst : dial(p->comm, peer, p->channel, p->worker);
 }
 

@@ -2,7 +2,7 @@
  *
  * The records and credits of point-to-point messages. Sizes are in bytes.
  *
- * Channel 2 is the same on all transports. Let F be a hash of the `uid`. A message with
+ * Channel 3 is the same on all transports. Let F be a hash of the `uid`. A message with
  * fingerprint F holds records of 16 bytes: kind (1), type (1), length (6), number (4) and tag
  * (4).
  *

@@ -268,7 +268,8 @@ static bool begin_window(hk_request *t)
     if (k) t->run.coding = earlier;
     const size_t in_bytes = hki_in_bytes(&c);
     const size_t out_bytes = hki_out_bytes(&c);
-    if (hki_max(in_bytes, out_bytes) >= HKI_LEND) hki_run_lend(&t->run, in_bytes, out_bytes, false);
+    if (hki_max(in_bytes, out_bytes) >= HKI_LEND && t->entry->decoupling != HKI_BUFFERED)
+        hki_run_lend(&t->run, in_bytes, out_bytes, false);
     return true;
 }
 
@@ -300,9 +301,7 @@ hki_run_state hki_staging_run(hk_request *t)
         if (hki_stopped(tasks)) break;
         if (w->retired == w->total) return HKI_RUN_DONE;
         if (!w->running && !begin_next_run(t)) break;
-        const uint32_t before = t->run.steps_done;
-        const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
-        if (t->run.steps_done != before) tasks->engine->progress++;
+        const hki_run_state state = hki_task_run(t);
         if (state != HKI_RUN_DONE) return state;
         w->running = false;
         if (!w->compares && !copy_window(t, w->ran++, HKI_TO_DEVICE)) break;

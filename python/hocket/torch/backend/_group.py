@@ -16,10 +16,12 @@ import torch.distributed as dist
 
 from ... import _uncaught
 from ..._handle import Handle
+from ..._library import GLOO_TREE
 from ..._memory import Memory
 from . import _callbacks, _monitored, _shared_storage
 from .. import _patches
 from ..base._behavior import Behavior, recovery_loops
+from ..base._gloo_settings import connects_lazily
 from .._errors import Invalid, PeerLeft, PeerLost
 from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types
@@ -87,7 +89,8 @@ class Group:
         self._monitored_barriers = itertools.count()
         handle, behavior = self._handle, self._behavior
         if handle.at:
-            handle.lib.hold.hk_comm_set_flags(handle.at, behavior.flags)
+            lazy = behavior.reads_gloo_variables and connects_lazily()
+            handle.lib.hold.hk_comm_set_flags(handle.at, behavior.flags | GLOO_TREE * lazy)
         self._update_scope()
         handle.leaves = behavior.peer_scope
         for loss in PeerLost, PeerLeft:

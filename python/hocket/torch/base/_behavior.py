@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from ..._library import (
+    GLOO_WAITS,
     NO_DEFAULT_STREAM,
     NO_SELF_SENDS,
     ORIGINS,
@@ -50,7 +51,7 @@ GLOO = Behavior(
     reads_gloo_variables=True,
     falls_back_to_gloo=True,
     new_group_waits=True,
-    flags=HOCKET.flags | SYNC_ROOTED | NO_SELF_SENDS | PAIRWISE_TYPES | NO_DEFAULT_STREAM,
+    flags=HOCKET.flags | SYNC_ROOTED | GLOO_WAITS | NO_SELF_SENDS | PAIRWISE_TYPES | NO_DEFAULT_STREAM,
     short_messages=True,
     untyped_empty_tensors=True,
     optional_splits=True,

@@ -1,0 +1,200 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "task/task.h"
+
+#include "base/origin.h"
+#include "net/shm/shm_area.h"
+#include "os/os.h"
+#include "task/staging/staging.h"
+#include "task/task_queue.h"
+
+#define STUCK_US 1000
+#define STUCK_ROUND_TRIPS 4 /* in addition */
+
+/* ---- The receiver */
+
+/* Counts are left to the executor, which reports how they differ. */
+static bool is_of_call(const hki_call_port *p, const hki_msg *m)
+{
+    const hki_call *c = &p->task->entry->plan.call;
+    const uint64_t term = m->fingerprint - p->part.fingerprint,
+                   mask = hki_op_own_counts(c->op) ? UINT32_MAX : m->mask;
+    return hki_origin_of_term(term, mask) < HKI_ORIGINS ||
+           hki_origin_of_term(term - c->pair_type, mask) < HKI_ORIGINS;
+}
+
+/* Returns whether an earlier call of this rank may have yet to read from the task's FIFOs. */
+static bool shares_fifos(const hk_request *t)
+{
+    const hk_request *overtaker = t->tasks->channels[HKI_OVERTAKING_CHANNEL].head;
+    return overtaker && overtaker->seq <= t->seq;
+}
+
+/* Returns the channel that has the peer's first message of this call, if any has. A message that
+ * cannot belong to another call counts, so that the executor reports a mismatch. */
+static hki_part_channel find_channel(hki_call_port *p, uint32_t peer, hki_msg *m)
+{
+    hki_tasks *tasks = p->task->tasks;
+    hki_port *home = p->part.channel[HKI_USUAL_CHANNEL],
+             *other = p->part.channel[HKI_WORKER_CHANNEL];
+    const hki_go go = home->ops->peek(home, peer, m);
+    if (go == HKI_BROKEN) return HKI_USUAL_CHANNEL;
+    const bool overtakes = hki_peer_overtakes(tasks->routes, peer); /* only after the peek */
+    if (overtakes) {
+        hki_msg moved;
+        const hki_go there = other->ops->peek(other, peer, &moved);
+        tasks->overtaking.is_seen = true;
+        if (there == HKI_BROKEN || (there == HKI_GO && is_of_call(p, &moved)))
+            return HKI_WORKER_CHANNEL;
+    }
+    /* A call on GPU buffers has other fingerprints, and only a rank without data overtakes in it.
+     */
+    const bool is_certain = p->task->staged || !(overtakes || shares_fifos(p->task));
+    return go == HKI_GO && (is_certain || is_of_call(p, m)) ? HKI_USUAL_CHANNEL : HKI_NO_CHANNEL;
+}
+
+static hki_go peek(hki_port *port, uint32_t peer, hki_msg *m)
+{
+    hki_call_port *p = (hki_call_port *)port;
+    if (!p->part.in[peer]) p->part.in[peer] = find_channel(p, peer, m);
+    hki_port *in = p->part.channel[p->part.in[peer]];
+    const hki_go go = in ? in->ops->peek(in, peer, m) : HKI_NOT_YET;
+    if (go == HKI_BROKEN) hki_port_break(port, in->status, in->culprit);
+    /* A local rank may be waiting for a copy of a zero-copy message on the other channel. */
+    if (go == HKI_NOT_YET && p->part.mark) port->ops->settled(port, p->part.mark, true);
+    return go;
+}
+
+static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, size_t ahead,
+                   uint64_t fingerprint)
+{
+    const hki_call_port *p = (hki_call_port *)port;
+    if (!p->part.in[peer] && shares_fifos(p->task)) return;
+    hki_port *in = p->part.channel[p->part.in[peer] ? p->part.in[peer] : HKI_USUAL_CHANNEL];
+    if (in->ops->expect) in->ops->expect(in, peer, place, bytes, ahead, fingerprint);
+}
+
+/* ---- The sender */
+
+/* A receiver's first message says that it has entered the call. */
+static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
+{
+    const hki_call_port *p = (hki_call_port *)port;
+    const uint32_t peer = port->holder = o->peers[0];
+    if (p->is_gated && !p->part.in[peer] && hki_routes_local(p->task->tasks->routes, peer))
+        return HKI_NOT_YET;
+    return hki_part_port_ops.reserve(port, o, places);
+}
+
+void hki_call_port_init(hki_call_port *p, void *lanes)
+{
+    p->ops = hki_part_port_ops;
+    p->ops.peek = peek;
+    p->ops.expect = expect;
+    p->ops.reserve = reserve;
+    p->part.in = lanes;
+}
+
+void hki_call_port_attach(hki_call_port *p, hk_request *t)
+{
+    const hki_routes *routes = t->tasks->routes;
+    const bool has_moved = t->channel == HKI_OVERTAKING_CHANNEL;
+    p->part = (hki_part_port){
+        .port = {.ops = &p->ops,
+                 .ranks = routes->shape.ranks,
+                 .rank = routes->shape.rank,
+                 .streams = t->run.port->streams},
+        .channel = {NULL, routes->port[has_moved ? t->tasks->overtaking.home : t->channel],
+                    routes->port[HKI_OVERTAKING_CHANNEL]},
+        .out = has_moved ? HKI_WORKER_CHANNEL : HKI_USUAL_CHANNEL,
+        .in = memset(p->part.in, 0, routes->shape.ranks),
+        .fingerprint = t->run.fingerprint - hki_origin_term(t->run.origin),
+        .mark = t->run.last_lent};
+    p->task = t;
+    p->is_gated = t->entry->is_gated;
+    t->run.port = &p->part.port;
+    if (p->is_gated) hki_run_hand_over(&t->run);
+}
+
+/* ---- Moving a call */
+
+/* Its messages must not be behind any that their receiver may leave unread, nor take two channels
+ * to one peer. And what a late local rank leaves in the ring would block the calls after it. */
+bool hki_may_send_before_overtaking(const hk_request *t, const hk_request *before)
+{
+    const hki_program *g = &t->entry->program;
+    if (!before->entry->decoupling || g->chunks > 1) return false;
+    for (uint32_t i = 0; i < g->first_sends; i++) {
+        const hki_step *s = &g->plan->steps[i];
+        for (uint32_t k = 0; g->steps[i].bytes > HKI_SHM_INLINE && k < s->nto; k++)
+            if (hki_routes_local(t->tasks->routes, g->plan->peers[s->to + k])) return false;
+    }
+    return true;
+}
+
+/* Returns the channel whose first two tasks are the two oldest collectives, or NULL. */
+static hki_channel *channel_of_oldest(hki_tasks *tasks)
+{
+    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
+        hki_channel *ch = &tasks->channels[c];
+        const hk_request *second = ch->head ? ch->head->queue : NULL,
+                         *other = tasks->channels[!c].head;
+        if (second && second->seq > ch->head->seq && (!other || other->seq > second->seq))
+            return ch;
+    }
+    return NULL;
+}
+
+static bool is_stuck(hki_tasks *tasks, const hki_channel *ch)
+{
+    hki_overtaking *o = &tasks->overtaking;
+    const hk_request *t = ch->head;
+    if (t->started && t->entry->tree && ch->vote.verdict == HKI_ALL_ENTERED) return false;
+    const uint32_t steps = t->started ? t->run.steps_done : 0;
+    const uint64_t now_us = hki_now_us();
+    if (o->seq != t->seq || o->steps != steps) {
+        o->seq = t->seq;
+        o->steps = steps;
+        o->since_us = now_us;
+    }
+    const uint64_t round_trip_us = tasks->routes->shape.latency_ns / 500;
+    if (now_us >= o->since_us + STUCK_US + STUCK_ROUND_TRIPS * round_trip_us) return true;
+    tasks->engine->polls = true;
+    return false;
+}
+
+static void move(hki_tasks *tasks, hki_channel *from, hk_request *t)
+{
+    atomic_store(&tasks->routes->bulletin->overtakes, 1U);
+    from->head->queue = t->queue;
+    if (from->tail == t) from->tail = from->head;
+    if (from->ahead == t) from->ahead = NULL;
+    tasks->overtaking.home = t->transit ? HKI_BULK_CHANNEL : t->channel;
+    tasks->in_transit -= t->transit != HKI_ONE_CHANNEL;
+    t->transit = HKI_ONE_CHANNEL;
+    t->channel = HKI_OVERTAKING_CHANNEL;
+    t->queue = NULL;
+    hki_task_enqueue(tasks, t);
+    tasks->engine->progress++;
+    if (!t->sends_first) return;
+    const hki_run sent = t->run; /* it has not used its working memory */
+    hki_task_begin_run(t, t->in, t->out);
+    t->run.step = sent.step;
+    t->run.steps_done = sent.steps_done;
+}
+
+void hki_overtake(hki_tasks *tasks)
+{
+    if (hki_stopped(tasks) || tasks->channels[HKI_OVERTAKING_CHANNEL].head) return;
+    hki_channel *ch = channel_of_oldest(tasks);
+    hk_request *t = ch ? ch->head->queue : NULL;
+    if (t && hki_may_overtake(tasks, t->entry) && (!t->staged || t->staged->host_access) &&
+        is_stuck(tasks, ch) && hki_task_clear(t))
+        move(tasks, ch, t);
+}
+
+/* Such a call needs all ranks, so the earlier one cannot be stuck while it could finish. */
+bool hki_awaits_overtaker(const hk_request *t)
+{
+    const bool is_on_gpu = t->staged && !t->staged->host_access;
+    return shares_fifos(t) && (!hki_may_overtake(t->tasks, t->entry) || is_on_gpu);
+}
