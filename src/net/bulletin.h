@@ -48,7 +48,7 @@ typedef struct hki_bulletin {
     /* The owner is using memory of another: on its usual channels, and on each worker channel. */
     _Alignas(HKI_LINE) _Atomic uint8_t putting[1 + HKI_WORKER_CHANNELS];
     _Atomic uint32_t keeps_p2p; /* its sends and receives outlast HKI_RANK_FAILED */
-    _Atomic uint32_t overtakes; /* it has used HKI_OVERTAKING_CHANNEL, or is about to */
+    _Atomic uint64_t overtaker; /* its last call that has moved to HKI_OVERTAKING_CHANNEL, or 0 */
     _Alignas(HKI_LINE) hki_failure_report failure_report; /* valid once state is HKI_RANK_FAILED */
     _Alignas(HKI_LINE) hki_activity activity;
     _Atomic uint64_t tried[HKI_TRIED];           /* how long payload took each way (task/ways.c) */

@@ -94,12 +94,12 @@ static inline uint64_t hki_peer_waits(const hki_routes *r, uint32_t rank, uint64
     return b->ops->waits(b, rank, now_us, waiting_for);
 }
 
-static inline bool hki_peer_overtakes(const hki_routes *r, uint32_t rank)
+static inline uint64_t hki_peer_overtaker(const hki_routes *r, uint32_t rank)
 {
     hki_board *b = hki_routes_board(r, rank);
-    if (b->ops->overtakes) return b->ops->overtakes(b, rank);
+    if (b->ops->overtaker) return b->ops->overtaker(b, rank);
     const hki_bulletin *its = b->ops->bulletin(b, rank);
-    return its && atomic_load(&its->overtakes);
+    return its ? atomic_load(&its->overtaker) : 0;
 }
 
 /* These ask all boards, as hki_board_ops says. */

@@ -12,12 +12,13 @@
 
 /* ---- The receiver */
 
-/* Counts are left to the executor, which reports how they differ. */
+/* The executor reports counts that differ, and types if the whole fingerprint shows that. */
 static bool is_of_call(const hki_call_port *p, const hki_msg *m)
 {
     const hki_call *c = &p->task->entry->plan.call;
     const uint64_t term = m->fingerprint - p->part.fingerprint,
                    mask = hki_op_own_counts(c->op) ? UINT32_MAX : m->mask;
+    if (m->mask == UINT64_MAX && term - hki_origin_term(p->task->origin) <= UINT32_MAX) return true;
     return hki_origin_of_term(term, mask) < HKI_ORIGINS ||
            hki_origin_of_term(term - c->pair_type, mask) < HKI_ORIGINS;
 }
@@ -38,7 +39,8 @@ static hki_part_channel find_channel(hki_call_port *p, uint32_t peer, hki_msg *m
              *other = p->part.channel[HKI_WORKER_CHANNEL];
     const hki_go go = home->ops->peek(home, peer, m);
     if (go == HKI_BROKEN) return HKI_USUAL_CHANNEL;
-    const bool overtakes = hki_peer_overtakes(tasks->routes, peer); /* only after the peek */
+    const bool overtakes = hki_peer_overtaker(tasks->routes, peer) >=
+                           p->task->seq; /* after the peek */
     if (overtakes) {
         hki_msg moved;
         const hki_go there = other->ops->peek(other, peer, &moved);
@@ -164,7 +166,7 @@ static bool is_stuck(hki_tasks *tasks, const hki_channel *ch)
 
 static void move(hki_tasks *tasks, hki_channel *from, hk_request *t)
 {
-    atomic_store(&tasks->routes->bulletin->overtakes, 1U);
+    if (t->entry->program.chunks) atomic_store(&tasks->routes->bulletin->overtaker, t->seq);
     from->head->queue = t->queue;
     if (from->tail == t) from->tail = from->head;
     if (from->ahead == t) from->ahead = NULL;

@@ -215,7 +215,7 @@ static void finishes_what_gloo_finishes(void **state)
             settle();
             compare(seed);
         }
-        overtaking += atomic_load(&world.rank[0].bulletin.overtakes);
+        overtaking += atomic_load(&world.rank[0].bulletin.overtaker) != 0;
         check_results_and_free();
         hki_world_close(&world);
     }

@@ -65,9 +65,8 @@ typedef struct hki_board_ops {
     bool (*send_setup)(hki_board *, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES]);
     /* Returns whether rank has left or is lost. Unlike `gone`, it sends and awaits nothing. */
     bool (*has_ended)(hki_board *, uint32_t rank);
-    /* Returns false if rank had not used HKI_OVERTAKING_CHANNEL before any of the messages that
-     * have arrived from it. */
-    bool (*overtakes)(hki_board *, uint32_t rank);
+    /* Returns at least the `overtaker` that rank had when it sent what has arrived from it. */
+    uint64_t (*overtaker)(hki_board *, uint32_t rank);
     /* Returns whether a connection to rank has broken, and its host has yet to accept or refuse a
      * new one. Until then, a dead rank looks like a connection that a proxy has closed. */
     bool (*is_reconnecting)(hki_board *, uint32_t rank);

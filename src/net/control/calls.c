@@ -4,6 +4,11 @@
 
 #include "os/os.h"
 
+/* In the sequence number of a data frame, the higher bits hold the lower ones of `overtaker`, with
+ * the lowest bit set unless that is 0. */
+#define SEQ_BITS 40
+#define SEQ_MASK ((UINT64_C(1) << SEQ_BITS) - 1)
+
 /* ask: the peer shall tell its own calls, once it has entered the same. */
 uint64_t hki_remote_send_calls(hki_remote *c, uint32_t rank, hki_link *l, uint64_t told, bool ask)
 {
@@ -61,23 +66,34 @@ void hki_remote_describe_call(const hki_tcp_comm *c, hki_frame *f)
 {
     const hki_bulletin *own = hki_tcp_remote(c)->board.bulletin;
     const uint64_t entered = atomic_load_explicit(&own->entered, memory_order_relaxed);
-    f->overtakes = atomic_load_explicit(&own->overtakes, memory_order_relaxed);
+    const uint64_t overtaker = atomic_load_explicit(&own->overtaker, memory_order_relaxed);
+    f->seq = overtaker ? (overtaker << 1 | 1) << SEQ_BITS : 0;
     for (uint64_t k = 0; k < HKI_KNOWN && k < entered; k++) {
         const hki_call_record *r = &own->records[(entered - k) % HKI_RECORDS];
         if (r->fingerprint != f->fingerprint) continue;
-        f->seq = r->seq;
+        f->seq |= r->seq & SEQ_MASK;
         memcpy(f->signature, r->body, sizeof f->signature);
         return;
     }
 }
 
+/* Returns the call with those low bits that is nearest to this rank's last one. */
+static uint64_t overtaker_of(const hki_remote *c, const hki_frame *f)
+{
+    const uint64_t entered = atomic_load(&c->board.bulletin->entered);
+    const int64_t ahead = (int64_t)(((f->seq >> (SEQ_BITS + 1)) - entered) << (SEQ_BITS + 1));
+    return entered + (uint64_t)(ahead >> (SEQ_BITS + 1));
+}
+
 void hki_remote_record_call(hki_remote *c, uint32_t peer, const hki_frame *f)
 {
-    c->others[peer].overtakes |= f->overtakes;
-    if (!f->seq) return;
-    hki_call_record *r = &c->others[peer].known[f->seq % HKI_KNOWN];
-    if (r->seq > f->seq) return;
-    r->seq = f->seq;
+    hki_remote_peer *k = &c->others[peer];
+    const uint64_t seq = f->seq & SEQ_MASK;
+    if (HKI_UNLIKELY(f->seq != seq)) k->overtaker = hki_max(k->overtaker, overtaker_of(c, f));
+    if (!seq) return;
+    hki_call_record *r = &k->known[seq % HKI_KNOWN];
+    if (r->seq > seq) return;
+    r->seq = seq;
     r->fingerprint = f->fingerprint;
     memcpy(r->body, f->signature, sizeof f->signature);
 }

@@ -285,9 +285,10 @@ static bool alarmed(hki_board *b)
 }
 
 /* Only the messages of TCP tell. */
-static bool overtakes(hki_board *b, uint32_t rank)
+static uint64_t overtaker(hki_board *b, uint32_t rank)
 {
-    return b->transport != &hki_transport_tcp || hki_remote_of(b)->others[rank].overtakes;
+    return b->transport == &hki_transport_tcp ? hki_remote_of(b)->others[rank].overtaker
+                                              : UINT64_MAX;
 }
 
 static bool has_ended(hki_board *b, uint32_t rank)
@@ -381,7 +382,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .send_setup = send_setup,
                                   .round_trip_us = round_trip_us,
                                   .has_ended = has_ended,
-                                  .overtakes = overtakes,
+                                  .overtaker = overtaker,
                                   .is_reconnecting = is_reconnecting,
                                   .is_disconnected = is_disconnected,
                                   .is_refusing = is_refusing,

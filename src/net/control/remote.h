@@ -21,7 +21,6 @@ typedef struct hki_remote_peer {
     bool left;            /* it said goodbye */
     bool disconnected;    /* it has sent a final RESET: it lives, but the pair cannot continue */
     bool told_end;        /* the failure report went out on the control link */
-    bool overtakes;       /* as its data frames say */
     uint64_t lost_us;     /* a link to it broke, or it left */
     uint64_t notified_us; /* it was last sent a final RESET */
     uint64_t setup_us;    /* the transport last sent it a setup message */
@@ -37,6 +36,7 @@ typedef struct hki_remote_peer {
     uint64_t entered, finished;    /* its last calls, by its last answer */
     uint64_t draining_us;          /* see hki_remote_last_inbound_us */
     uint64_t told, asked; /* the last call that it was told of, and one that it wants to hear of */
+    uint64_t overtaker;   /* as in its status block, by its data frames */
     hki_call_record known[HKI_KNOWN]; /* by seq % HKI_KNOWN */
 } hki_remote_peer;
 

@@ -50,7 +50,6 @@ void hki_frame_pack(const hki_frame *f, uint8_t o[HKI_FRAME_HEAD])
     o[2] = HKI_WIRE_VERSION;
     o[3] = f->is_shared ? HKI_FRAME_SHARED
                         : (uint8_t)(f->kind | f->compressed << 5 | f->fragment << 6);
-    o[3] |= (uint8_t)(f->overtakes << 4);
     hki_put32(o + 4, f->bytes | (uint32_t)f->channel << 16 | (uint32_t)f->released << 24);
     hki_put64(o + 8, f->seq);
     hki_put64(o + 16, f->fingerprint);
@@ -64,9 +63,8 @@ bool hki_frame_parse(const uint8_t i[HKI_FRAME_HEAD], size_t max_bytes, hki_fram
     if (hki_get16(i) != FRAME_MAGIC || i[2] != HKI_WIRE_VERSION ||
         hki_get32(i + 60) != hki_crc32c(i, 60))
         return false;
-    f->overtakes = i[3] & 16;
-    f->is_shared = (i[3] & ~16) == HKI_FRAME_SHARED;
-    f->kind = f->is_shared ? HKI_FRAME_DATA : i[3] & 15;
+    f->is_shared = i[3] == HKI_FRAME_SHARED;
+    f->kind = f->is_shared ? HKI_FRAME_DATA : i[3] & 31;
     f->channel = f->is_shared ? i[6] : 0;
     f->released = f->is_shared ? i[7] : 0;
     f->compressed = i[3] & 32;
@@ -80,7 +78,7 @@ bool hki_frame_parse(const uint8_t i[HKI_FRAME_HEAD], size_t max_bytes, hki_fram
         (f->kind != HKI_FRAME_DATA || f->fragment > HKI_FRAGMENT_LAST || !f->bytes))
         return false;
     if (f->kind == HKI_FRAME_DATA) return f->bytes <= max_bytes;
-    return f->kind > HKI_FRAME_DATA && f->kind < HKI_FRAME_SHARED && !f->overtakes &&
+    return f->kind > HKI_FRAME_DATA && f->kind < HKI_FRAME_SHARED &&
            f->bytes == hki_frame_payload_bytes(f->kind);
 }
 

@@ -53,7 +53,6 @@ typedef struct hki_frame {
     uint8_t kind;
     uint8_t fragment;          /* DATA: which part of a striped message it is; 0: a whole message */
     bool compressed;           /* DATA: the whole message is, by kern/lossless.h */
-    bool overtakes;            /* DATA: as in its sender's status block */
     bool is_shared;            /* DATA: it takes the shared link (tcp_shared.h), and then has: */
     uint8_t channel, released; /* its own, and its sender's count of released messages */
     uint32_t bytes;            /* of payload: DATA any, else hki_frame_payload_bytes */
