@@ -84,6 +84,25 @@ def test_a_constructed_gloo_group_is_hocket_s(tmp_path, registers_first):
     run(2, tmp_path, constructed, registers_first)
 
 
+def registers_inline(rank, ranks, place):
+    """Python looks up _register_backend before it constructs the process's first backend."""
+    select("gloo")
+
+    def arrivals():
+        store = dist.FileStore(place, ranks)
+        group = dist.ProcessGroup(store, rank, ranks)
+        group._set_default_backend(GLOO)
+        group._register_backend(CPU, GLOO, dist.ProcessGroupGloo(store, rank, ranks))
+        dist.all_reduce(torch.ones(1), group=group)
+        return store.add("arrivals", 1)
+
+    return [arrivals() for _ in range(3)]
+
+
+def test_the_first_dropped_group_releases_its_store(tmp_path):
+    assert run(1, tmp_path, registers_inline) == [[1, 1, 1]]
+
+
 def stays_on_gloo(rank, ranks, place, case):
     select("gloo", "python" if case == "python" else "native")
     warnings = []

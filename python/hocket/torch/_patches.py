@@ -62,6 +62,12 @@ PATCHES = {
     "gloo_constructor": Patch(
         (f"{_BINDINGS}:ProcessGroupGloo.__new__",), "Some programs construct the class themselves."
     ),
+    # Then too, or else with the first native backend.
+    "backend_type": Patch(
+        _of_groups("_register_backend", "_set_default_backend"),
+        "DDP casts a backend that was registered as GLOO to Gloo's class, and a group keeps only "
+        "one of those that are CUSTOM.",
+    ),
     # In a respawned process.
     "subgroups": Patch(
         (f"{_C10D}:_new_group_with_tag", "torch.distributed:new_subgroups"),
@@ -80,11 +86,6 @@ PATCHES = {
     "sequence_number": Patch(
         _of_groups("_get_sequence_number_for_group", "_set_sequence_number_for_group"),
         'They refuse the type "custom".',
-    ),
-    "backend_type": Patch(
-        _of_groups("_register_backend", "_set_default_backend"),
-        "DDP casts a backend that was registered as GLOO to Gloo's class, and a group keeps only "
-        "one of those that are CUSTOM.",
     ),
     "ddp_logging_data": Patch(
         (f"{_DDP}._get_ddp_logging_data",),

@@ -14,7 +14,7 @@ import torch.distributed as dist
 
 from .. import _create, _patches
 from .._errors import Invalid
-from ..backend import _connect, _gpu
+from ..backend import _backend_types, _connect, _gpu
 from ..backend._group import Options, process_group_of
 from ..backend._registry import is_cuda_build
 from ..base._behavior import GLOO, HOCKET, Behavior
@@ -115,3 +115,5 @@ def replace_gloo_constructor(
 
     if dist.is_gloo_available():
         _patches.apply("gloo_constructor", replacement)
+        # group._register_backend(..., ProcessGroupGloo(...)) looks up the method first.
+        _backend_types.install()
