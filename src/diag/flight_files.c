@@ -40,13 +40,15 @@ static bool create_in(hki_flight_file *file, const char *folder, const char *nam
                                               file->finalize ? &file->reader : NULL));
 }
 
-static void finalize_file(const hki_flight_file *file, int exit_code)
+/* Returns whether the file is kept. */
+static bool finalize_file(const hki_flight_file *file, int exit_code)
 {
     const bool keep = file->is_closed ? ((hk_flight_header *)file->at)->exited == HK_FLIGHT_CLOSED
                                       : file->finalize && file->finalize(file->at, exit_code);
-    if (keep) return;
+    if (keep) return true;
     hki_record_file_remove(file->path);
     if (file->on_removal) file->on_removal(file->path);
+    return false;
 }
 
 /* Needs the lock. */
@@ -122,7 +124,8 @@ void hki_flight_files_exit(int exit_code)
 {
     pthread_mutex_lock(&lock);
     for (const hki_flight_file *file = open_files; file; file = file->next)
-        finalize_file(file, exit_code);
+        if (!finalize_file(file, exit_code) && file->finalize)
+            hki_flight_prune_children(file->path, file->at);
     pthread_mutex_unlock(&lock);
 }
 

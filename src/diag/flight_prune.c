@@ -2,6 +2,7 @@
 #include "diag/flight_prune.h"
 
 #include "diag/flight_files.h"
+#include "diag/recorder.h"
 #include "os/disk.h"
 #include "os/os.h"
 
@@ -170,4 +171,41 @@ bool hki_flight_prune(const char *folder)
     }
     hki_free(files.at);
     return !files.no_memory;
+}
+
+typedef struct children {
+    const hk_flight_header *parent;
+    hki_flight_record *record; /* a buffer */
+    kept_files files;
+} children;
+
+static void collect_child(const hki_record_file *file, void *arg)
+{
+    children *c = arg;
+    const hk_flight_header *parent = c->parent;
+    hk_flight_header h = {0};
+    if (!file->own || file->bytes != sizeof *c->record) return;
+    hki_file_read(file->path, &h, sizeof h, &(hki_file_facts){0});
+    if (h.version != parent->version || h.pid_namespace != parent->pid_namespace ||
+        h.ranks > parent->ranks || h.job == parent->job || h.created_ns < parent->created_ns ||
+        hki_record_file_in_use(file->path))
+        return;
+    if (!c->record && !(c->record = hki_alloc(sizeof *c->record))) return;
+    if (hki_file_read(file->path, c->record, sizeof *c->record, &(hki_file_facts){0}) > 0 &&
+        c->record->history.parent_pid == parent->pid)
+        collect(file, &c->files);
+}
+
+void hki_flight_prune_children(const char *record_path, const hk_flight_header *parent)
+{
+    char folder[PATH_MAX];
+    snprintf(folder, sizeof folder, "%.*s", (int)(strrchr(record_path, '/') - record_path),
+             record_path);
+    children c = {.parent = parent};
+    hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_RECORD, collect_child, &c);
+    join_jobs(&c.files);
+    for (uint32_t i = 0; i < c.files.n && !c.files.no_memory; i++)
+        if (c.files.at[i].is_first && !c.files.at[i].next) remove_job(folder, &c.files.at[i]);
+    hki_free(c.files.at);
+    hki_free(c.record);
 }

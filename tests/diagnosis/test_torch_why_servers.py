@@ -335,6 +335,53 @@ def save_in_background(store, rank):
     stuck()
 
 
+def end_beside_background_processes(rank, folder, places, code):
+    """``places`` has, by rank, the job number and the rank of each of its background processes."""
+    hocket_torch = pytest.importorskip("hocket.torch")
+    fork = multiprocessing.get_context("fork")
+    go, ready = fork.Event(), fork.Semaphore(0)
+
+    def save(number, rank):
+        go.wait()
+        dist.init_process_group("gloo", f"file://{folder}/saver{number}", ONE_MINUTE, 2, rank)
+        dist.barrier()
+        ready.release()
+        time.sleep(600)
+
+    hocket_torch.replace("gloo")
+    savers = [fork.Process(target=save, args=arguments) for arguments in places[rank]]
+    for saver in savers:
+        saver.start()
+    dist.init_process_group("gloo", f"file://{folder}/store", ONE_MINUTE, 2, rank)
+    go.set()
+    for _ in savers:
+        ready.acquire()
+    dist.barrier()
+    if not code:
+        dist.destroy_process_group()
+    for saver in savers:  # as multiprocessing ends its daemons
+        saver.terminate()
+        saver.join()
+    os._exit(code)
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize(
+    "savers, code, jobs",
+    [
+        ([[(0, 0), (1, 0)], [(0, 1), (1, 1)]], 0, 0),
+        ([[(0, 0)], [(0, 1)]], 3, 2),
+        ([[(0, 0), (0, 1)], []], 0, 1),  # rank 0 is their launcher
+    ],
+)
+def test_background_processes_end_with_a_good_job(ranks, savers, code, jobs):
+    for rank in range(2):
+        arguments = rank, ranks.folder, savers, code
+        ranks.fork(lambda a=arguments: end_beside_background_processes(*a), ranks.environment())
+    assert ranks.wait() == [code, code]
+    assert len(all_jobs(ranks, "--list")) == jobs
+
+
 @pytest.mark.slow
 def test_the_job_comes_before_its_background_processes(ranks):
     def work(rank):
