@@ -7,7 +7,6 @@ main thread hangs in it.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -26,7 +25,7 @@ class Call(NamedTuple):
 def own(calls: Iterable[Call]) -> list[Call]:
     """The main thread also owns those of threads that have ended, or that run no Python code."""
     this, inherits = _threads.get_ident(), _threads.is_main()
-    running = set(sys._current_frames())  # a frame that refers to itself would keep its callers'
+    running = set(_threads.frames())  # a frame that refers to itself would keep its callers'
     return [
         call
         for call in calls

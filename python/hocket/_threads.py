@@ -7,14 +7,17 @@ into greenlets, and then a blocking call of the library would stop all of them.
 
 from __future__ import annotations
 
+import gc
 import importlib
 import itertools
 import math
+import operator
 import os
 import sys
 import threading
 from collections.abc import Callable, Iterable
-from typing import Any
+from types import FrameType
+from typing import Any, cast
 
 _SLICE_SECONDS = 0.2  # a signal that another thread has received is handled after this
 _START_SECONDS = 2.0  # bounds the wait for a start that has failed meanwhile
@@ -68,6 +71,17 @@ def is_main() -> bool:
 def current_name() -> str:
     """Returns the name with which this thread was started here, or else an empty one."""
     return getattr(_local, "name", "")
+
+
+def frames() -> dict[int, FrameType]:
+    """Like sys._current_frames, which up to Python 3.11 deadlocks if it collects garbage.
+
+    It holds the interpreter's lock of threads, which a finalizer or an ending thread may need. The
+    three calls are one step of the interpreter, so no other thread sees the collector disabled.
+    """
+    calls = gc.disable, sys._current_frames, gc.enable if gc.isenabled() else gc.disable
+    # A local variable with the result would form a cycle with this frame, and keep its callers'.
+    return cast("dict[int, FrameType]", list(map(operator.methodcaller("__call__"), calls))[1])
 
 
 def start_loop(function: Callable[[Any], object], items: Iterable[Any], name: str = "") -> Event:

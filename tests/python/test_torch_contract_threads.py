@@ -3,6 +3,7 @@
 
 import contextlib
 import ctypes
+import gc
 import os
 import signal
 import sys
@@ -125,6 +126,27 @@ def test_a_process_exits_while_threads_listen(tmp_path, name, backend, raises):
     codes, outputs = run_job(2, exits, tmp_path, name, backend, raises)
     assert codes == [0, 3], outputs
     assert "has ended" not in outputs[1]
+
+
+def exits_while_collecting(rank, ranks, place, backend):
+    """Freeing a threading.local takes the interpreter's lock of threads, as ending one does."""
+    start(rank, ranks, place, "gloo", backend)
+    group = dist.new_group(timeout=LONG)
+    if rank == 0:
+        with pytest.raises(RuntimeError, match="rank 1"):
+            summed(1)
+        return
+    listen("broadcast", group)
+    gc.callbacks.append(lambda *_: threading.local())
+    gc.set_threshold(1, 1 << 30)
+    exit_interpreter(3)
+
+
+@only_hocket
+@both_backends
+def test_a_garbage_collection_does_not_hang_the_exit(tmp_path, backend):
+    codes, outputs = run_job(2, exits_while_collecting, tmp_path, backend)
+    assert codes == [0, 3], outputs
 
 
 def destroys(rank, ranks, place, name, backend):

@@ -11,7 +11,6 @@ import contextlib
 import functools
 import math
 import os
-import sys
 import weakref
 from collections.abc import Callable, Iterator
 from types import CodeType
@@ -261,7 +260,7 @@ def _close_shut_down() -> None:
 
 
 def _positions() -> dict[int, tuple[CodeType, int]]:
-    return {thread: (f.f_code, f.f_lasti) for thread, f in sys._current_frames().items()}
+    return {thread: (f.f_code, f.f_lasti) for thread, f in _threads.frames().items()}
 
 
 def _await_woken_threads(blocked: dict[int, tuple[CodeType, int]]) -> None:
