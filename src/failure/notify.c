@@ -417,7 +417,8 @@ void hki_failure_end(hki_failure *f, hki_tasks *tasks, const char *reason)
 static void give_up_connecting(hki_failure *f, hki_tasks *tasks)
 {
     char remedy[64];
-    hki_descriptors_remedy(2 * (HKI_CHANNELS + 1) * tasks->routes->shape.ranks, remedy);
+    hki_descriptors_remedy(
+        2 * hki_usual_channels(&tasks->routes->shape) * tasks->routes->shape.ranks, remedy);
     HKI_LOG(WARN, COLL, tasks->routes->shape.rank,
             "too few descriptors to connect to other ranks: %s", remedy);
     give_up(f, tasks, "has too few descriptors to connect to other ranks: ", remedy);

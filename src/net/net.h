@@ -103,6 +103,12 @@ typedef struct hki_shape {
     uint32_t local_ranks; /* on the host of `rank` */
 } hki_shape;
 
+/* Returns for how many channels to reserve connections. The last one is always point-to-point. */
+static inline uint32_t hki_usual_channels(const hki_shape *s)
+{
+    return s->channels - (s->channels > HKI_OVERTAKING_CHANNEL + 1);
+}
+
 /* Returns the number of TCP streams over which this rank stripes a message. 0 counts as 1. */
 static inline uint32_t hki_streams(const hki_shape *shape, hki_peer *const *peers)
 {

@@ -39,7 +39,7 @@ size_t hki_ib_unconnected_bytes(const hki_ib_comm *c)
     const hki_ib_fifo shape = {.slots = c->shape.slots,
                                .credits = hki_ib_credits(c->shape.slots),
                                .slot_bytes = c->shape.slot_bytes};
-    size_t connections = (size_t)c->remote_ranks * c->shape.channels;
+    size_t connections = (size_t)c->remote_ranks * hki_usual_channels(&c->shape);
     for (const hki_ib_connection *k = c->connections; k && connections; k = k->next)
         connections -= k->state != HKI_IB_NEW;
     return connections * (2 * hki_ib_ring_bytes(&shape) + QUEUE_BYTES);
