@@ -25,6 +25,7 @@ SYNC_ROOTED, NO_SELF_SENDS = 1, 2  # of hk_comm_set_flags
 OWN_EVENTS, PAIRWISE_TYPES, ORIGINS, NO_DEFAULT_STREAM = 0x10000, 0x20000, 0x40000, 0x80000
 GLOO_WAITS, GLOO_TREE = 0x1000000, 0x2000000
 ORIGIN_SHIFT = 20
+INDEPENDENT_MESSAGES = 0x4000000
 
 
 class Config(ctypes.Structure):
@@ -138,6 +139,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
     "hk_tool_available_bytes": (c_uint64, []),
     "hk_tool_routes_read": (None, [_P, _P]),
+    "hk_tool_release_memory": (_I, [_P, _P, c_size_t, c_uint64]),
+    "hk_tool_request_holds_back": (None, [_P]),
     "hk_tool_set_parent": (_I, [_P, _P, _P]),
     "hk_tool_host_of": (c_int, [_P, c_int]),
     "hk_tool_site_of": (ctypes.c_uint32, [_P, c_int, _P]),

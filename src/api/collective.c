@@ -258,11 +258,12 @@ static HKI_INLINED hki_entry *repeated(hk_comm *comm, const call_args *g, hki_me
 
 /* Returns whether the call can run without a task: nothing is in progress that it must not
  * overtake. */
-static HKI_INLINED bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e,
+static HKI_INLINED bool fast_path_ok(hk_comm *comm, const call_args *g, hki_entry *e, size_t out,
                                      hk_request **request)
 {
     if (HKI_UNLIKELY(e->needs_task | (e->decoupling && comm->tasks.overtaking.is_seen)))
         return false;
+    if (hki_input_copy_is_needed(&comm->tasks, g->recv, out)) return false;
     return comm->fast_path && !comm->tasks.unfinished && !comm->groups && !comm->engine->calling &&
            comm->tasks.free && (e->prepared || hki_task_prepare(&comm->tasks, e)) &&
            (!request || (g->try_now && hki_progress_start(comm->engine)));
@@ -339,7 +340,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                         .dtype = g->dtype,
                         .in_place = c.in_place};
     }
-    if (options || e->stray || !fast_path_ok(comm, g, e, request))
+    if (options || e->stray || !fast_path_ok(comm, g, e, out, request))
         return launch(comm, g, e, in, out, NULL, options ? &o : NULL, request);
     hki_cache_unpin(e);
     return fast_path(comm, g, e, in, out, request);
@@ -352,7 +353,7 @@ static HKI_INLINED hk_status with_defaults(hk_comm *comm, const call_args *g, hk
     if (!e) return first_time(comm, g, NULL, request);
     const hk_status status = poll_failure(comm, g);
     if (status) return status;
-    if (fast_path_ok(comm, g, e, request))
+    if (fast_path_ok(comm, g, e, m->out_bytes, request))
         return fast_path(comm, g, e, m->in_bytes, m->out_bytes, request);
     e->pins++;
     return launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, NULL, request);

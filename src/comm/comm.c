@@ -269,6 +269,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     if (!settings->unrecorded) hki_task_record_open(&comm->tasks);
     hki_comm_stats_open(comm);
     hki_set_spins(e);
+    comm->poller.tasks = &comm->tasks;
     hki_poller_add(e, &comm->poller);
     hki_lock_give(&e->lock);
     take_engine(e);

@@ -3,10 +3,9 @@
  * A communicator, and a task: one operation on its way. Internal to this room; the lock of
  * comm->engine guards all of it, except what is atomic.
  *
- * Collectives go round robin to HKI_CHANNELS channels by their sequence number; in a channel one
- * runs at a time, in order. Point-to-point has a channel of its own. A task starts when it is first
- * in its channel and no earlier unfinished task uses overlapping memory. On high-latency links,
- * hki_channel_choose chooses the channel. */
+ * Collectives go round robin to HKI_CHANNELS channels, or on high-latency links as
+ * hki_channel_choose says; in a channel one runs at a time, in order. Point-to-point has its own.
+ * A task starts when it is first in its channel and nothing in task/dependency.h delays it. */
 #ifndef HKI_COMM_H
 #define HKI_COMM_H
 
@@ -15,6 +14,7 @@
 #include "os/clock.h"
 #include "os/os.h"
 #include "secure/secret.h"
+#include "task/input_copy.h"
 
 /* hk_config and the environment, resolved. */
 typedef struct hki_settings {

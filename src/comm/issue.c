@@ -127,6 +127,7 @@ hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in
                         const hki_recv_max *max, const hki_location *gpu, const hk_options *o,
                         hk_request **request)
 {
+    if (HKI_UNLIKELY(hki_p2p_may_outrank(&comm->tasks, call))) hki_comm_pump(comm);
     if (HKI_UNLIKELY(hki_comm_status(comm))) {
         if (hki_is_broken(&comm->tasks)) return hki_comm_status(comm);
         if (call->op == HKI_SEND && hki_p2p_lost(&comm->tasks.p2p, (uint32_t)call->root))
@@ -141,6 +142,7 @@ hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in
     hk_request *t = hki_p2p_new(&comm->tasks, call, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
     if (max) t->max = *max;
+    t->is_independent = !gpu && hki_has_independent_messages(&comm->tasks);
     hk_status status = o ? hki_issue_with(t, o) : HK_OK;
     if (!status && gpu) status = hki_stage(comm, t, NULL, 0, gpu, o);
     return status ? status : hki_issue(comm, t, request);

@@ -33,6 +33,8 @@ static HKI_INLINED bool hki_issue_fast(hk_comm *comm, hki_op op, const hki_signa
             (request ? !hki_may_defer_progress(comm, bytes, o) : comm->engine->sleepers != 0))
             return false;
         if (!hki_p2p_try_send(tasks, call, in, bytes, !request, &t)) return false;
+    } else if (hki_input_copy_is_needed(tasks, out, bytes)) {
+        return false;
     } else if (request) {
         if (hki_may_defer_progress(comm, bytes, o)) t = hki_p2p_try_post(tasks, call, out, bytes);
         if (!t) return false;

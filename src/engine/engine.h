@@ -60,6 +60,7 @@ typedef struct hki_poller_ops {
 struct hki_poller {
     const hki_poller_ops *ops;
     hki_poller *next;
+    struct hki_tasks *tasks; /* of a communicator, or NULL */
 };
 
 /* A user's function that is due. Whoever drives the engine runs it, without the lock. */

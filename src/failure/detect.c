@@ -5,6 +5,7 @@
 
 #include "diag/call_sites.h"
 #include "diag/path_verdict.h"
+#include "failure/hold.h"
 #include "os/os.h"
 
 #include <stdio.h>
@@ -118,6 +119,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     else
         snprintf(detail, sizeof detail, ", %u of %u steps done", t->started ? t->run.steps_done : 0,
                  steps);
+    hki_hold_append(tasks, detail, sizeof detail);
     if (tasks->routes->remote && hki_path_take_warning(&tasks->engine->recorder))
         hki_path_append(&tasks->engine->recorder, detail, sizeof detail);
     hki_failure_warn(tasks->routes, "rank %u: %s has waited %.0f s for %s%s%s",

@@ -2,6 +2,7 @@
  * Breaks a communicator on all its ranks. The rank that finds a cause first publishes a failure
  * report, and the others accept the report that they read. */
 #include "failure/failure.h"
+#include "failure/hold.h"
 
 #include "base/escape.h"
 #include "diag/log.h"
@@ -100,6 +101,8 @@ static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report 
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
+    if (n->status == HK_TIMEOUT && hki_failure_reporter(n) != tasks->routes->shape.rank)
+        hki_hold_append(tasks, text, sizeof text);
     hki_append_group(tasks->routes, text);
     if (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)) ||
         (f->silence_us && hki_failure_presence(n) == HKI_REFUSES))
@@ -380,6 +383,7 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
         hki_failure_describe_delay(tasks, n.culprit, now_us, &c);
     if (fault->status == HK_TIMEOUT && !another && t)
         c.late.wait_reason = hki_payload_wait_reason(t);
+    if (fault->status == HK_TIMEOUT) hki_hold_append(tasks, c.cause, sizeof c.cause);
     memcpy(n.body, &c, sizeof c);
     break_for(f, tasks, &n);
 }

@@ -3,6 +3,7 @@
 #include "failure/failure.h"
 
 #include "diag/history.h"
+#include "failure/hold.h"
 
 #define WAIT_US 20000     /* a shorter wait is not recorded, and a longer one at most this often */
 #define AWAITED_US 250000 /* a program that polls, or waits in slices, comes back within this */
@@ -148,6 +149,7 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     if (awaited && t->kind != HKI_TASK_COLLECTIVE)
         restart_polled_wait(tasks, awaited_us(t, now_us) == HKI_AWAITED_NOW, now_ns);
     entry->waits_for_gpu = hki_payload_wait_reason(t) != HKI_NO_LOCAL_WAIT;
+    entry->hold = hki_hold_record(tasks);
     entry->checked_ns = now_ns;
     describe_wait(&entry->status, t, rank, f->clock_offset_us);
     hki_history_add_wait(tasks->engine->recorder.record, entry,

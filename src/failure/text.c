@@ -421,6 +421,27 @@ const char *hki_wait_reason_text(unsigned reason)
                                      : "a copy to or from its GPU";
 }
 
+void hki_hold_text(hki_writer *out, hk_flight_hold_reason reason, uint32_t rank,
+                   const char *earlier, const char *later)
+{
+    hki_append(out, "On rank %u, %s ", rank, earlier);
+    if (reason == HK_FLIGHT_ANY_SOURCE)
+        hki_append(out,
+                   "took the message that %s waits for, because it was posted earlier. Give the "
+                   "two different tags",
+                   later);
+    else if (reason == HK_FLIGHT_SAME_CHANNEL)
+        hki_append(out,
+                   "holds back %s, because they use the same channel. If the first must stay "
+                   "pending, give it a group of its own",
+                   later);
+    else
+        hki_append(out,
+                   "holds back %s, because they use the same memory. If they are independent, give "
+                   "one of them a copy",
+                   later);
+}
+
 static const char send_advice[] = "A send waits for a receive with its tag, unless it is within "
                                   "HOCKET_EAGER_LIMIT and the receiver has room";
 
@@ -429,12 +450,14 @@ void hki_failure_text(const hki_failure_report *n, const hki_routes *routes, cha
     const hki_failure_detail c = hki_failure_detail_of(n);
     hki_writer text = {out, HKI_TEXT, 0};
     char who[160], what[112] = "no operation", reporter[32], late[112], reason[HKI_REASON];
+    char hold[sizeof c.cause];
     hki_rank_text(routes, n->culprit, who, sizeof who);
     if (c.seq) job_call_text(routes, &c.mine, c.seq, what, sizeof what);
     snprintf(reporter, sizeof reporter, "rank %u", hki_routes_job_rank(routes, c.reporter));
     switch (n->status) {
     case HK_TIMEOUT:
         hki_late_text(&c, late, sizeof late);
+        hki_get_text((const uint8_t *)c.cause, hold, sizeof hold);
         if (c.late.wait_reason)
             snprintf(out, HKI_TEXT,
                      "time limit passed: %s: %s has waited %.1f s for %s. Look for a kernel that "
@@ -447,6 +470,9 @@ void hki_failure_text(const hki_failure_report *n, const hki_routes *routes, cha
                      c.mine.root == HK_ANY_SOURCE && n->culprit == c.reporter ? "a message" : who,
                      late,
                      c.mine.op == HKI_SEND ? send_advice : "A receive needs a send with its tag");
+        else if (c.seq && *hold && n->culprit == c.reporter && !c.steps)
+            snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s to start",
+                     reporter, what, c.waited_ms / 1e3);
         else if (c.seq)
             snprintf(out, HKI_TEXT,
                      "time limit passed: %s: %s has waited %.1f s for %s%s, %u of %u steps done",
@@ -455,6 +481,7 @@ void hki_failure_text(const hki_failure_report *n, const hki_routes *routes, cha
             snprintf(out, HKI_TEXT,
                      "time limit passed: %s: hk_comm_destroy has waited in vain for %s%s", reporter,
                      who, late);
+        hki_append(&(hki_writer){out, HKI_TEXT, strlen(out)}, "%s", hold);
         break;
     case HK_MISMATCH:
         if (!c.their_seq && c.sent != c.expected)

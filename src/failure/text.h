@@ -54,7 +54,8 @@ typedef struct hki_failure_detail {
         /* Calls differ: those that are neither the reporter's nor the culprit's. If there are more
          * groups than places, the last one is all others together. */
         hki_signature more[8];
-        char cause[HKI_TRANSPORT_TEXT]; /* HKI_NO_DATA_PATH, which has no rank sets */
+        /* HKI_NO_DATA_PATH, and HK_TIMEOUT (hki_hold_append). Neither has rank sets. */
+        char cause[HKI_TRANSPORT_TEXT];
         uint8_t sets[384]; /* packed rank sets of equal size, after the used entries of `more` */
     };
 } hki_failure_detail;
@@ -106,6 +107,9 @@ bool hki_dial_text(const hki_routes *, uint32_t rank, char text[HKI_TEXT]);
 void hki_late_text(const hki_failure_detail *, char *out, size_t cap);
 /* Names what such a wait is for. */
 const char *hki_wait_reason_text(unsigned reason);
+/* Appends why one call of `rank` holds back another, and the remedy. The reason is valid. */
+void hki_hold_text(hki_writer *, hk_flight_hold_reason, uint32_t rank, const char *earlier,
+                   const char *later);
 /* The sentence for a broken communicator. */
 void hki_failure_text(const hki_failure_report *, const hki_routes *, char out[HKI_TEXT]);
 

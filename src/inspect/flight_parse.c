@@ -212,3 +212,9 @@ void hk_tool_flight_site_text(const hk_flight_signature *call, uint64_t seq,
     else
         snprintf(out, HK_TOOL_TEXT, "an unknown call");
 }
+
+void hk_tool_flight_hold_text(hk_flight_hold_reason reason, uint32_t rank, const char *earlier,
+                              const char *later, char *out, size_t capacity)
+{
+    hki_hold_text(&(hki_writer){out, capacity, 0}, reason, rank, earlier, later);
+}

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Orders tasks by their events and buffers. Short queues are scanned; long ones are indexed. */
-#include "task/task.h"
+#include "task/input_copy.h"
 
 #define SCAN_LIMIT 64 /* earlier tasks up to which a scan is cheaper than the index */
 
@@ -33,9 +33,18 @@ static bool writes_to(const hk_request *t, const void *at, size_t bytes)
            hki_ranges_overlap((const uint8_t *)t->out + end, t->out_bytes - end, at, bytes);
 }
 
+/* The later of two such receives gets the later message, so its wait cannot deadlock. */
+static bool receive_in_order(const hk_request *a, const hk_request *b)
+{
+    return a->is_independent && b->is_independent && a->tag == b->tag &&
+           a->own_signature.root == b->own_signature.root &&
+           hki_ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes);
+}
+
 /* Two reads may overlap, but a write may not overlap anything. */
 static bool conflict(const hk_request *a, const hk_request *b)
 {
+    if (a->is_independent || b->is_independent) return receive_in_order(a, b);
     return writes_to(a, b->out, b->out_bytes) || writes_to(a, b->in, b->in_bytes) ||
            writes_to(b, a->in, a->in_bytes);
 }
@@ -57,14 +66,32 @@ bool hki_dependency_events_done(hk_request *t)
     return !d->event_wait || t->order < d->event_wait->order;
 }
 
-static void index_tasks_before(hki_dependencies *d, const hk_request *t)
+static hki_tree_node **input_tree(const hk_request *t)
 {
-    hk_request *e = d->last_indexed ? d->last_indexed->next : t->tasks->first;
-    for (; e && e->order < t->order; e = e->next) {
-        if (e->in_bytes)
-            hki_tree_insert(&d->reads, &e->in_node, (uintptr_t)e->in, e->order, e->in_bytes);
+    hki_dependencies *d = &t->tasks->dependencies;
+    return t->is_independent ? &d->sends : &d->reads;
+}
+
+static hki_tree_node **output_tree(const hk_request *t)
+{
+    hki_dependencies *d = &t->tasks->dependencies;
+    return t->is_independent ? &d->receives : &d->writes;
+}
+
+static void index_input(hk_request *t)
+{
+    hki_tree_insert(input_tree(t), &t->in_node, (uintptr_t)t->in, t->order, t->in_bytes);
+}
+
+static void index_tasks_before(hki_tasks *tasks, uint64_t order)
+{
+    hki_dependencies *d = &tasks->dependencies;
+    hk_request *e = d->last_indexed ? d->last_indexed->next : tasks->first;
+    for (; e && e->order < order; e = e->next) {
+        if (e->in_bytes) index_input(e);
         if (written_bytes(e))
-            hki_tree_insert(&d->writes, &e->out_node, (uintptr_t)e->out, e->order, e->out_bytes);
+            hki_tree_insert(output_tree(e), &e->out_node, (uintptr_t)e->out, e->order,
+                            e->out_bytes);
         d->last_indexed = e;
     }
 }
@@ -77,16 +104,17 @@ static hki_tree_node *overlap(hki_tree_node *tree, const void *at, size_t bytes,
 static hk_request *indexed_blocker(const hk_request *t)
 {
     hki_dependencies *d = &t->tasks->dependencies;
-    index_tasks_before(d, t);
-    hki_tree_node *writer = overlap(d->writes, t->out, written_bytes(t), t->order);
+    index_tasks_before(t->tasks, t->order);
+    hki_tree_node *writer = overlap(*output_tree(t), t->out, written_bytes(t), t->order);
     if (!writer) writer = overlap(d->writes, t->in, t->in_bytes, t->order);
-    if (writer) return hki_tree_owner(writer, offsetof(hk_request, out_node));
+    if (writer || t->is_independent) return hki_tree_owner(writer, offsetof(hk_request, out_node));
     hki_tree_node *reader = overlap(d->reads, t->out, written_bytes(t), t->order);
     return hki_tree_owner(reader, offsetof(hk_request, in_node));
 }
 
 hk_request *hki_dependency_blocker(const hk_request *t)
 {
+    if (t->is_independent && t->kind == HKI_TASK_SEND) return NULL;
     uint32_t scanned = 0;
     for (hk_request *e = t->prev; e; e = e->prev) {
         if (conflict(e, t)) return e;
@@ -97,29 +125,96 @@ hk_request *hki_dependency_blocker(const hk_request *t)
     return NULL;
 }
 
+hk_request *hki_dependency_find_send(hki_tasks *tasks, const void *memory, size_t bytes)
+{
+    if (!tasks->p2p.open) return NULL;
+    if (tasks->unfinished > SCAN_LIMIT) {
+        index_tasks_before(tasks, UINT64_MAX);
+        return hki_tree_owner(overlap(tasks->dependencies.sends, memory, bytes, UINT64_MAX),
+                              offsetof(hk_request, in_node));
+    }
+    hk_request *t = tasks->first;
+    while (t && !(t->is_independent && hki_ranges_overlap(t->in, t->in_bytes, memory, bytes)))
+        t = t->next;
+    return t;
+}
+
+hk_request *hki_dependency_find_writer(hki_tasks *tasks, const void *memory, size_t bytes)
+{
+    if (tasks->unfinished > SCAN_LIMIT) {
+        index_tasks_before(tasks, UINT64_MAX);
+        hki_tree_node *found = overlap(tasks->dependencies.writes, memory, bytes, UINT64_MAX);
+        if (!found) found = overlap(tasks->dependencies.receives, memory, bytes, UINT64_MAX);
+        return hki_tree_owner(found, offsetof(hk_request, out_node));
+    }
+    hk_request *t = tasks->first;
+    while (t && !writes_to(t, memory, bytes))
+        t = t->next;
+    return t;
+}
+
+bool hki_dependency_is_early_reader(const hk_request *t)
+{
+    if (t->kind != HKI_TASK_COLLECTIVE || !hki_has_independent_messages(t->tasks)) return false;
+    const hki_op op = t->signature->op;
+    if (op != HKI_ALL_GATHER && op != HKI_ALL_GATHER_V && op != HKI_REDUCE_SCATTER &&
+        op != HKI_REDUCE_SCATTER_V)
+        return false;
+    if (t->staged || t->after.each || hki_ranges_overlap(t->in, t->in_bytes, t->out, t->out_bytes))
+        return false;
+    for (const hk_request *e = t->prev; e; e = e->prev)
+        if (!e->is_independent && writes_to(e, t->in, t->in_bytes)) return false;
+    return true;
+}
+
+hk_request *hki_dependency_find_early_reader(hki_tasks *tasks, const void *memory, size_t bytes)
+{
+    if (tasks->unfinished == tasks->p2p.open) return NULL;
+    if (tasks->unfinished > SCAN_LIMIT) {
+        index_tasks_before(tasks, UINT64_MAX);
+        if (!overlap(tasks->dependencies.reads, memory, bytes, UINT64_MAX)) return NULL;
+    }
+    for (hk_request *t = tasks->first; t; t = t->next)
+        if (hki_ranges_overlap(t->in, t->in_bytes, memory, bytes) &&
+            hki_dependency_is_early_reader(t))
+            return t;
+    return NULL;
+}
+
 static bool is_indexed(const hki_dependencies *d, const hk_request *t)
 {
     return d->last_indexed && t->order <= d->last_indexed->order;
 }
 
+void hki_dependency_replace_input(hk_request *t, const void *copy)
+{
+    const bool was_indexed = is_indexed(&t->tasks->dependencies, t);
+    if (was_indexed) hki_tree_remove(input_tree(t), &t->in_node);
+    t->in = copy;
+    t->owns_input = true;
+    if (was_indexed) index_input(t);
+}
+
 void hki_dependency_remove(const hk_request *t)
 {
     hki_dependencies *d = &t->tasks->dependencies;
+    if (HKI_UNLIKELY(t->owns_input)) hki_free((void *)(uintptr_t)t->in);
     if (d->event_wait == t) d->event_wait = t->next;
     if (!is_indexed(d, t)) return;
-    if (t->in_bytes) hki_tree_remove(&d->reads, &t->in_node);
-    if (written_bytes(t)) hki_tree_remove(&d->writes, &t->out_node);
+    if (t->in_bytes) hki_tree_remove(input_tree(t), &t->in_node);
+    if (written_bytes(t)) hki_tree_remove(output_tree(t), &t->out_node);
     if (d->last_indexed == t) d->last_indexed = t->prev;
 }
 
 void hki_dependency_shorten_output(hk_request *t, size_t bytes)
 {
     hki_dependencies *d = &t->tasks->dependencies;
-    if (is_indexed(d, t) && !bytes) hki_tree_remove(&d->writes, &t->out_node);
+    if (is_indexed(d, t) && !bytes) hki_tree_remove(output_tree(t), &t->out_node);
     t->out_bytes = bytes;
 }
 
 bool hki_task_clear(hk_request *t)
 {
-    return hki_dependency_events_done(t) && !hki_dependency_blocker(t) && !hki_task_is_paused(t);
+    return hki_dependency_events_done(t) && !hki_dependency_blocker(t) && !hki_task_is_paused(t) &&
+           hki_input_copy_prepare(t, written_bytes(t));
 }

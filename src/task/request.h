@@ -40,7 +40,10 @@ struct hk_request {
     bool calling;                 /* finished, and its callback has not returned */
     bool is_split;                /* it runs in parts: see task/parallel.h */
     hki_transit transit;
-    uint16_t origin; /* see base/origin.h */
+    bool is_independent : 1; /* see HK_TOOL_INDEPENDENT_MESSAGES */
+    bool owns_input : 1;     /* `in` is a copy: see input_copy.h */
+    bool holds_back : 1;     /* see hk_tool_request_holds_back */
+    uint16_t origin;         /* see base/origin.h */
     hk_status status;
     const hki_signature *signature;
     hki_after_list after;

@@ -6,6 +6,7 @@
 #include "diag/log.h"
 #include "engine/spin.h"
 #include "os/os.h"
+#include "task/input_copy.h"
 #include "task/payload.h"
 #include "task/task_queue.h"
 #include "task/task_stats.h"
@@ -104,6 +105,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
     if (t->kind == HKI_TASK_COLLECTIVE) publish(tasks, t);
     hki_task_enlist(tasks, t);
     if (t->channel == HKI_P2P) hki_p2p_submit(t);
+    if (t->kind == HKI_TASK_COLLECTIVE) hki_input_copy_submit(t);
 }
 
 void hki_task_set_timeout(hk_request *t, uint64_t timeout_us, uint64_t now_us)

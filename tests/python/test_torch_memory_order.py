@@ -70,7 +70,7 @@ def operations(rank, ranks, a, b, root):
         lambda: dist.group.WORLD.allreduce_coalesced([a, b[0], a[1]]),
         pairs("allgather_into_tensor_coalesced", [a, b], [b[:1], a[1:2]]),
         pairs("reduce_scatter_tensor_coalesced", [a[:1], b[:1]], [b, a]),
-        ring,
+        *([ring] if dist.get_backend() == "hocket" else []),  # "gloo" does not order messages
         block,
     ]
 
@@ -173,7 +173,7 @@ def test_special_tensors(tmp_path, backend, name):
 
 
 def after_failed_receive(rank, ranks, place, backend):
-    start(rank, ranks, place, "gloo", backend)
+    start(rank, ranks, place, "hocket", backend)
     x = torch.zeros(2, 2)
     if rank == 2:
         launcher.wait_until(place)

@@ -206,6 +206,7 @@ void cause_find(cause *c, flight_job *job)
     if (c->rewound && c->finding != FOUND_LATE) prefer_exception(c);
     if (c->finding == FOUND_LATE || c->finding == FOUND_TIMEOUT) require_evidence(c);
     cause_from_network(c);
+    cause_from_holds(c);
     c->was_killed = was_killed && job->header->now.calls;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const uint32_t why = r->record ? r->record->header.no_quorum : HK_FLIGHT_HAS_QUORUM;

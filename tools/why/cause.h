@@ -59,6 +59,7 @@ typedef enum cause_finding {
     FOUND_EXTRA,
     FOUND_EXTRA_OR_MISSING,
     FOUND_CYCLE,
+    FOUND_HELD_BACK,
     FOUND_NETWORK,
     FOUND_UNEXPLAINED,
     FOUND_ERROR,
@@ -128,6 +129,12 @@ bool cause_from_termination(cause *);
 bool cause_is_shutdown(const cause *);
 /* Returns whether SIGTERM is known to have ended the rank, which may be NULL. */
 bool cause_got_sigterm(const flight_job *, const flight_rank *);
+
+/* ---- cause_holds.c */
+/* Replaces the finding of a slow call if a send or receive has long held back another call. */
+void cause_from_holds(cause *);
+/* Adds to the advice which call holds back another of its rank, if one does. */
+void cause_say_hold(cause *);
 
 /* ---- cause_network.c */
 /* Sets `network`, and replaces a finding that it explains. */

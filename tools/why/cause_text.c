@@ -123,6 +123,11 @@ static const struct {
     [FOUND_CYCLE] = {CAUSE_WAIT_CYCLE, "$who [is|are] in a wait cycle$cycle.",
                      "Reorder these calls so that each meets its counterpart, or issue all of them "
                      "before waiting for any."},
+    [FOUND_HELD_BACK] =
+        {CAUSE_WAIT_CYCLE,
+         "$who $is in a wait cycle: it <has |>waited $time in $call0, and one of its "
+         "own calls <holds|held> back another.",
+         NULL},
     [FOUND_NETWORK] = {CAUSE_NETWORK, "", NULL},
     [FOUND_UNEXPLAINED] = {CAUSE_OTHER,
                            "There is too little data for a verdict: $call0 <waits|waited> for rank "
@@ -392,6 +397,7 @@ static void advise(cause *c, const flight_rank *r)
 {
     const hk_flight_call *call = c->kind == CAUSE_LATE ? flight_rank_last_call(r) : NULL;
     char name[HK_TOOL_TEXT];
+    cause_say_hold(c);
     if (call && !flight_is_internal(r, call))
         cause_say(c->advice, "The last call of rank %u was %s. ", r->rank,
                   flight_call_text(c->job, r, call, name));

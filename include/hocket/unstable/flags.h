@@ -24,9 +24,14 @@
 /* With the flag above: a large broadcast keeps to Gloo's tree, since other pairs of ranks may be
  * unable to connect. It is enough if one rank sets this. */
 #define HK_TOOL_GLOO_TREE 0x2000000U
+/* Sends and receives on host memory are not ordered with other calls on that memory, except for
+ * receives of one source and tag. A send's data is copied if a call may overwrite it, on any
+ * communicator with this flag. So is the input of an all_gather or reduce_scatter that a receive
+ * may overwrite. A receive that names its sender wins over one from any source. */
+#define HK_TOOL_INDEPENDENT_MESSAGES 0x4000000U
 
 #define HK_TOOL_FLAGS                                                                              \
     (HK_TOOL_OWN_EVENTS | HK_TOOL_PAIRWISE_TYPES | HK_TOOL_ORIGINS | HK_TOOL_NO_DEFAULT_STREAM |   \
-     HK_TOOL_GLOO_WAITS | HK_TOOL_GLOO_TREE)
+     HK_TOOL_GLOO_WAITS | HK_TOOL_GLOO_TREE | HK_TOOL_INDEPENDENT_MESSAGES)
 
 #endif

@@ -96,6 +96,9 @@ HK_API void hk_tool_flight_call_text(const hk_flight_signature *, uint64_t seq,
 /* The same with the function and data of a site, unless that is NULL. */
 void hk_tool_flight_site_text(const hk_flight_signature *, uint64_t seq, const hk_flight_site *,
                               char out[HK_TOOL_TEXT]);
+/* Writes why one call of `rank` holds back another, and the remedy, without the last period. */
+void hk_tool_flight_hold_text(hk_flight_hold_reason, uint32_t rank, const char *earlier,
+                              const char *later, char *out, size_t capacity);
 
 #ifdef __cplusplus
 }

@@ -83,6 +83,23 @@ typedef enum hk_flight_side {
 #define HK_FLIGHT_NEW_GROUP UINT32_MAX
 #define HK_FLIGHT_STORE_GROUP (UINT32_MAX - 1)
 
+/* Why one call of a rank holds back another. */
+typedef enum hk_flight_hold_reason {
+    HK_FLIGHT_NO_HOLD,
+    HK_FLIGHT_SAME_MEMORY,
+    HK_FLIGHT_SAME_TENSOR, /* the framework orders them, and the later call is not known */
+    HK_FLIGHT_SAME_CHANNEL,
+    HK_FLIGHT_ANY_SOURCE, /* the earlier receive has taken the message */
+    HK_FLIGHT_HOLD_REASONS
+} hk_flight_hold_reason;
+
+/* Shortens the number of a call, from 1, for hk_flight_hold. There 0 is a call that is not known.
+ */
+#define HK_FLIGHT_HOLD_NUMBER(number) (1 + (number) % 16383)
+typedef struct hk_flight_hold {
+    uint32_t reason : 4, earlier : 14, later : 14;
+} hk_flight_hold;
+
 typedef struct hk_flight_comm {
     /* It is HK_STATUS_WAITING if `call` has been pending for a while, and
      * stays so if that call fails. Otherwise only uid, rank, ranks and open are valid. */
@@ -99,7 +116,7 @@ typedef struct hk_flight_comm {
     /* Threads by the kernel's id; 0: not known. Releases before 0.9 leave these 0. */
     uint32_t caller, waiter; /* that makes its calls; that waits for `call` */
     uint32_t side;           /* an hk_flight_side */
-    uint32_t padding;
+    hk_flight_hold hold;     /* among its pending calls; releases before 0.10 leave it 0 */
 } hk_flight_comm;
 
 /* The first failure of any communicator since the last bootstrap. */

@@ -22,6 +22,7 @@
 
 #include "task/p2p/p2p_peer.h"
 #include "task/payload.h"
+#include "task/input_copy.h"
 
 #define HKI_P2P_TIMED_BYTES ((size_t)2 << 10)  /* from which local copies are timed */
 #define HKI_P2P_PIECE_BYTES ((size_t)16 << 10) /* above which they are pipelined */
@@ -78,7 +79,8 @@ void hki_p2p_recycle(hki_p2p *, hki_unexpected *);
 void hki_p2p_free_unexpected(hki_p2p *);
 
 /* ---- p2p_queue.c */
-/* Clears a task whose events are recorded, or lets it wait for a task that uses its buffer. */
+/* Clears a task whose events are recorded and that has passed hki_input_copy_prepare, or lets it
+ * wait for a task that uses its buffer. */
 void hki_p2p_start_or_block(hk_request *);
 /* Has the next progress check a new task again. */
 void hki_p2p_make_ready(hk_request *);

@@ -55,6 +55,7 @@ static HKI_INLINED void submit(hki_p2p_peer *peer, hk_request *t, hki_p2p_state 
     hki_tasks *tasks = t->tasks;
     const size_t bytes = t->in_bytes + t->out_bytes;
     t->held = true;
+    t->is_independent = hki_has_independent_messages(tasks);
     t->p2p = state;
     if (blocking) t->record.awaited_us = HKI_AWAITED_NOW;
     hki_task_number_p2p(tasks, t);
@@ -157,7 +158,7 @@ bool hki_p2p_try_recv(hki_tasks *tasks, const hki_signature *call, void *out, si
 hk_request *hki_p2p_try_post(hki_tasks *tasks, const hki_signature *call, void *out, size_t bytes)
 {
     hki_p2p *p2p = &tasks->p2p;
-    if (call->root == HK_ANY_SOURCE || p2p->waiting ||
+    if (call->root == HK_ANY_SOURCE || p2p->waiting || hki_p2p_may_outrank(tasks, call) ||
         (tasks->first && !may_overtake(tasks, out, bytes, true)))
         return NULL;
     hki_p2p_peer *peer = hki_p2p_peer_of(tasks, (uint32_t)call->root);

@@ -20,7 +20,7 @@ static void refuse(hki_tasks *tasks, hk_status status, const hk_request *r, uint
 hk_request *hki_p2p_receiver(const hki_p2p *p2p, uint32_t from, int32_t tag)
 {
     hk_request *r = hki_p2p_task(hki_tree_find(p2p->receives, hki_tag_key(tag, from)));
-    if (p2p->any_source) {
+    if (p2p->any_source && !(r && hki_has_independent_messages(r->tasks))) {
         hk_request *any = hki_p2p_task(
             hki_tree_find(p2p->receives, hki_tag_key(tag, HKI_ANY_RANK)));
         if (!r || (any && any->order < r->order)) r = any;
@@ -42,6 +42,9 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     hki_p2p *p2p = &tasks->p2p;
     HKI_DEBUG_ASSERT(r->kind == HKI_TASK_RECV && r->p2p == HKI_P2P_CLEAR && r->tag == a->tag);
     if (r->peer == HKI_ANY_RANK) {
+        if (hki_tree_find(p2p->receives, hki_tag_key(r->tag, peer->rank)))
+            peer->any_match = (hki_any_match){r->own_signature, r->record.number, r->id,
+                                              tasks->dependencies.submitted};
         r->peer = peer->rank;
         p2p->any_source--;
         hki_p2p_activate(p2p, peer);
@@ -67,6 +70,13 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     }
     r->p2p = HKI_P2P_MOVING;
     if (n == r->out_bytes) hki_p2p_finish(r, peer);
+}
+
+const hki_any_match *hki_p2p_lost_match(const hk_request *t)
+{
+    if (t->kind != HKI_TASK_RECV || t->p2p > HKI_P2P_CLEAR || t->peer == HKI_ANY_RANK) return NULL;
+    const hki_any_match *o = &t->tasks->p2p.peers[t->peer].any_match;
+    return t->order <= o->last_order && t->tag == o->call.tag ? o : NULL;
 }
 
 /* Returns the oldest unexpected message of this tag that has a receiver, or NULL. Only the first of

@@ -61,6 +61,7 @@ typedef struct hki_p2p_peer {
     size_t stored, credit_due;
     uint32_t reported; /* unmatched receives whose HKI_RECORD_POSTED has left */
     bool told_closing;
+    hki_any_match any_match;
 } hki_p2p_peer;
 
 #endif

@@ -58,7 +58,8 @@ void hki_p2p_submit(hk_request *t)
     /* A match could finish the task, so it is left to the next progress. */
     const bool may_match = t->kind == HKI_TASK_RECV && p2p->waiting;
     const bool has_events = t->tasks->dependencies.event_wait || t->after.each;
-    if (!may_match && (!has_events || hki_dependency_events_done(t)))
+    if (!may_match && (!has_events || hki_dependency_events_done(t)) &&
+        hki_input_copy_prepare(t, t->out_bytes))
         hki_p2p_start_or_block(t);
     else
         hki_p2p_make_ready(t);

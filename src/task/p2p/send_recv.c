@@ -17,8 +17,9 @@ static bool start_ready(hki_tasks *tasks)
         hk_request *t = hki_tree_owner(hki_tree_lower_bound(tasks->p2p.ready, from),
                                        offsetof(hk_request, ready_node));
         if (!t) break;
-        if (!hki_dependency_events_done(t)) {
-            if (tasks->dependencies.event_wait) break; /* all later tasks wait too */
+        const bool events_done = hki_dependency_events_done(t);
+        if (!events_done && tasks->dependencies.event_wait) break; /* all later tasks wait too */
+        if (!events_done || !hki_input_copy_prepare(t, t->out_bytes)) {
             from = t->order + 1;
             continue;
         }

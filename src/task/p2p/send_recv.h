@@ -56,6 +56,14 @@ typedef struct hki_recv_max {
     size_t *bytes; /* where the caller reads that length, or NULL */
 } hki_recv_max;
 
+/* The last receive from any rank that took a peer's message from a receive which names it. */
+typedef struct hki_any_match {
+    hki_signature call;
+    uint64_t number; /* in the flight record */
+    uint32_t id;
+    uint64_t last_order; /* of the tasks at that time; 0: there was no such receive */
+} hki_any_match;
+
 /* Where sends and receives meet. */
 typedef struct hki_p2p {
     uint32_t ranks, next_id;
@@ -120,6 +128,8 @@ bool hki_p2p_may_be_received(const hki_tasks *);
 void hki_p2p_leave(hki_tasks *);
 /* Returns whether the task is a receive whose message is stored here, so its sender may be gone. */
 bool hki_p2p_has_buffered(const struct hk_request *);
+/* Returns what has taken a message that this task, if it is a receive, still lacks, or NULL. */
+const hki_any_match *hki_p2p_lost_match(const struct hk_request *);
 /* Returns the status of hki_tasks_fail_peer for that rank, or HK_OK if it was not called. */
 hk_status hki_p2p_lost(const hki_p2p *, uint32_t rank);
 /* Returns a rank that has yet to take a message that it needs, on any channel, or UINT32_MAX. */

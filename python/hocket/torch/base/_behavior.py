@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from ..._library import (
     GLOO_WAITS,
+    INDEPENDENT_MESSAGES,
     NO_DEFAULT_STREAM,
     NO_SELF_SENDS,
     ORIGINS,
@@ -28,6 +29,7 @@ class Behavior(NamedTuple):
 
     # Operations
     flags: int = OWN_EVENTS | ORIGINS  # of hk_comm_set_flags
+    independent_messages: bool = False  # they wait for no other call on their tensor, nor delay one
     short_messages: bool = False  # a receive takes fewer bytes than it has room for, of any dtype
     untyped_empty_tensors: bool = False  # a rank without data need not know the others' dtype
     optional_splits: bool = False  # only some ranks may give all_to_all_single split sizes
@@ -51,7 +53,14 @@ GLOO = Behavior(
     reads_gloo_variables=True,
     falls_back_to_gloo=True,
     new_group_waits=True,
-    flags=HOCKET.flags | SYNC_ROOTED | GLOO_WAITS | NO_SELF_SENDS | PAIRWISE_TYPES | NO_DEFAULT_STREAM,
+    flags=HOCKET.flags
+    | SYNC_ROOTED
+    | GLOO_WAITS
+    | NO_SELF_SENDS
+    | PAIRWISE_TYPES
+    | NO_DEFAULT_STREAM
+    | INDEPENDENT_MESSAGES,
+    independent_messages=True,
     short_messages=True,
     untyped_empty_tensors=True,
     optional_splits=True,

@@ -13,12 +13,15 @@ from typing import Any
 
 from torch import Tensor
 
-from ...._handle import Handle, Request
+from ...._handle import SLICE_US, Handle, Request
+from ...._library import WAIT_EXPIRED
 
 # The addresses where a tensor begins and ends. Unless it is contiguous, also the stride in bytes
 # and the highest index of each dimension. Plain tuples are much faster to create than named ones.
 Extent = tuple[int, int, Sequence[tuple[int, int]]]
-Access = tuple[Extent, bool, bool]  # is it a write? is it staged?
+# The name, peer and tag of an independent message. Only calls with equal values run in order.
+Envelope = tuple[str, int, int]
+Access = tuple[Extent, bool, bool, "Envelope | None"]  # is it a write? is it staged?
 
 
 def _extent(t: Tensor) -> Extent:
@@ -52,6 +55,7 @@ class Call:
 
     request: Request  # of collected ones, once they are issued
     is_gated = False  # it starts only when its predecessors have finished
+    envelope: Envelope | None = None
     _knows_all = False
 
     def __init__(self, handle: Handle, earlier: Sequence[Request | Call]) -> None:
@@ -70,14 +74,14 @@ class Call:
         for t in tensors if self._earlier or is_write or not is_staged else ():
             extent = _extent(t)
             if extent[0] != extent[1]:
-                self._follow_conflicts((extent, is_write, is_staged))
-                self.accesses.append((extent, is_write, is_staged))
+                self._follow_conflicts(access := (extent, is_write, is_staged, self.envelope))
+                self.accesses.append(access)
 
     def _follow_conflicts(self, access: Access) -> None:
-        extent, is_write, is_staged = access
+        extent, is_write, is_staged, envelope = access
         first, end, _ = extent
         for earlier in reversed(self._earlier):
-            for other, other_is_write, other_is_staged in earlier.accesses:
+            for other, other_is_write, other_is_staged, other_envelope in earlier.accesses:
                 if (
                     other[0] < end
                     and first < other[1]
@@ -85,11 +89,31 @@ class Call:
                     and (is_staged or other_is_staged)
                     and _share_byte(extent, other)
                 ):
+                    if other_envelope != envelope:
+                        if isinstance(earlier, Request) and earlier.needs_post():
+                            earlier.poll()
+                        continue
                     self.predecessors.append(earlier)
                     self.is_gated |= not (is_write and is_staged)
                     if other_is_write and other == extent:
                         return
                     break
+
+    def after_sends(self, post: Callable[[], None]) -> Callable[[], None]:
+        """Returns ``post`` with a first step that saves the data of pending sends from it."""
+        handle = self._handle
+        targets = [(a[0][0], a[0][1] - a[0][0]) for a in self.accesses if a[1] and a[2]]
+
+        def release_and_post() -> None:
+            for target in targets:
+                status = handle.lib.hold.hk_tool_release_memory(handle.at, *target, 0)
+                while status == WAIT_EXPIRED:
+                    status = handle.lib.free.hk_tool_release_memory(handle.at, *target, SLICE_US)
+                if status:
+                    raise handle.error(status)
+            post()
+
+        return release_and_post
 
     def lasting_accesses(self) -> list[Access]:
         """A staged read ends with its call, unless that is gated."""

@@ -52,6 +52,7 @@ from ._tensors import (
     spread,
     storages,
     target,
+    with_rest,
     without_aliases,
     without_overlap,
     writable,
@@ -170,6 +171,8 @@ class Collectives:
             w._source = source
             return w
         self._count += 1
+        if post:
+            post = _accesses.current.call.after_sends(post)
         is_async = getattr(opts, "asyncOp", True)
         if is_async or _callbacks.program_key:
             is_collective, kept = function not in self._point_to_point, [storages(keep)]
@@ -193,7 +196,7 @@ class Collectives:
         """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
         register_in_flight(request, result)
         request.accesses = _accesses.current.call.lasting_accesses()
-        if any(is_staged for _, _, is_staged in request.accesses):
+        if any(is_staged for _, _, is_staged, _ in request.accesses):
             with self._in_flight_lock:
                 self._staged_calls = [*self._staged_calls, request]
         if request.needs_post():
@@ -377,6 +380,7 @@ class Collectives:
         calls, keep = [call for call, _, _ in batch], [k for _, k, _ in batch]
         some = [p for p in (*(post for _, _, post in batch), last) if p is not None]
 
+        @_accesses.current.call.after_sends
         def after() -> None:
             for p in some:
                 p()
@@ -770,6 +774,7 @@ class Collectives:
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
         check(t, "send")
         code, parts = movable(t)
+        self._set_envelope("send", dst, tag)
         x = source(t)
         call = (x.data_ptr(), x.numel() * parts, code, dst)
         return self._go(None, self._call("hk_send"), call, [t], x, options=self._tagged(tag))
@@ -778,25 +783,34 @@ class Collectives:
     def recv(self, tensors: LT | Tensor, src: int, tag: int = 0) -> HocketWork:
         """Fills the tensor."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
-        function, call, y, post = self._receive(t, src)
+        function, call, y, post = self._receive(t, src, tag)
         options = self._tagged(tag)
         return self._go(None, function, call, [t], y, post, options, source=src, name="recv")
 
-    def _receive(self, t: Tensor, src: int) -> tuple[Any, tuple[Any, ...], Tensor, Post | None]:
+    def _set_envelope(self, name: str, peer: int, tag: int) -> None:
+        if self._behavior.independent_messages:
+            _accesses.current.call.envelope = name, peer, tag
+
+    def _receive(self, t: Tensor, src: int, tag: int) -> tuple[Any, Any, Any, Post | None]:
         """With Gloo a message may be shorter, and leaves the rest of the tensor as it is."""
         check(t, "recv")
         code, parts = movable(t)
-        y, post = target(t, self._behavior.short_messages, "recv")
+        self._set_envelope("recv", src, tag)
+        y, post = target(t, False, "recv")
         call = (y.data_ptr(), y.numel() * parts, code, src)
-        if self._behavior.short_messages:
-            return self._call("hk_recv_max"), (*call, None), y, post
-        return self._call("hk_recv"), call, y, post
+        if not self._behavior.short_messages:
+            return self._call("hk_recv"), call, y, post
+        if not post:
+            return self._call("hk_recv_max"), (*call, None), y, None
+        received = ctypes.c_size_t()
+        post = with_rest(t, y, received, post)
+        return self._call("hk_recv_max"), (*call, ctypes.addressof(received)), (y, received), post
 
     @guarded("recv", tensors=Form.SINGLE)
     def recv_anysource(self, tensors: LT | Tensor, tag: int = 0) -> HocketWork:
         """From whoever is first; the Work's source_rank() tells."""
         t = tensors if isinstance(tensors, Tensor) else tensors[0]
-        function, call, y, post = self._receive(t, ANY_SOURCE)
+        function, call, y, post = self._receive(t, ANY_SOURCE, tag)
         found = ctypes.c_int(-1)
         self._tagged(tag)  # is it one?
         options = Options(ctypes.sizeof(Options))

@@ -15,6 +15,8 @@ from ...._library import Options
 from .._background import BackgroundRequest
 from ._accesses import Call
 
+_LOCK_SECONDS = 0.001
+
 
 class Gate:
     """An event that keeps operations from starting."""
@@ -41,6 +43,15 @@ def _wait(request: Request) -> None:
         raise failure
 
 
+def _note_holding_back(request: Request) -> None:
+    """Skips a request in which another thread is blocked."""
+    if request._lock.acquire(True, _LOCK_SECONDS):
+        try:
+            request._handle.lib.hold.hk_tool_request_holds_back(request._frame.slot.value)
+        finally:
+            request._lock.release()
+
+
 def follow(
     handle: Handle,
     call: Call,
@@ -49,11 +60,14 @@ def follow(
     post: Callable[[], None] | None,
 ) -> Request:
     """Returns the request that stands for ``issued``, its inputs' copies and ``post``."""
+    predecessors = [p.request if isinstance(p, Call) else p for p in call.predecessors]
+    for earlier in predecessors if call.accesses else ():
+        _note_holding_back(earlier)
 
     def steps() -> None:
         try:
-            for earlier in call.predecessors:
-                _wait(earlier.request if isinstance(earlier, Call) else earlier)
+            for earlier in predecessors:
+                _wait(earlier)
             with torch.inference_mode():
                 for copy in call.copies:
                     copy()

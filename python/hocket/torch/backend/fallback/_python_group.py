@@ -195,12 +195,16 @@ if _takes_backends():
         """The shape in a group that has other devices too."""
 
         supports_splitting = supports_time_estimate = False
-        supports_coalescing = True
 
         def __init__(self, o: Any, joined: Joined, behavior: Behavior) -> None:
             _c10d.Backend.__init__(self, o.group_rank, o.group_size)
             _work.forward_through_wrappers()
             self._settle(o, joined, behavior)
+
+        @property
+        def supports_coalescing(self) -> bool:
+            """Without it, batch_isend_irecv returns a Work for each message, as on Gloo."""
+            return not self._behavior.independent_messages
 
         @property
         def options(self) -> Any:

@@ -221,6 +221,18 @@ def target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post | None]:
     return fresh, back
 
 
+def with_rest(t: Tensor, staged: Tensor, received: ctypes.c_size_t, post: Post) -> Post:
+    """Makes the post of target() leave the bytes of ``t`` from ``received`` on as they are then."""
+
+    def back() -> None:
+        if (n := received.value) < staged.nbytes:
+            present = torch.empty_like(staged).copy_(t.detach())
+            ctypes.memmove(staged.data_ptr() + n, present.data_ptr() + n, staged.nbytes - n)
+        post()
+
+    return back
+
+
 def storages(keep: Any) -> Any:
     """Returns a copy of nested lists and tuples that has storages in place of tensors.
 

@@ -112,6 +112,7 @@ std::vector<WorkPtr> Backend::pending_writers(const Tensors &tensors)
     communicator()->check_process();
     std::vector<WorkPtr> works = communicator()->pending();
     std::erase_if(works, [&](const WorkPtr &work) {
+        if (work->envelope) return true;
         return std::ranges::none_of(tensors, [&](const at::Tensor &tensor) {
             return tensor.numel() && work->accesses.find_conflict({tensor, Access::staged_read});
         });
@@ -136,6 +137,7 @@ BaseWorkPtr Backend::send(Tensors &tensors, int destination, int tag)
     op.check_single(tensors, "inputs");
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
+    op.set_envelope(destination, tag);
     const void *data = op.buffers().input(tensors);
     return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
         const hk_options options = untimed(common, tag);
@@ -151,9 +153,8 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
     op.check_single(tensors, "outputs");
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
-    // With Gloo a message may be shorter, and leaves the rest of the tensor as it is.
-    void *data = behavior.short_messages ? op.buffers().input_output(op, tensors[0])
-                                         : op.buffers().output(op, tensors);
+    op.set_envelope(source, tag);
+    void *data = op.buffers().output(op, tensors);
     op.work().source = source;
     return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
         hk_options options = untimed(common, tag);
@@ -161,7 +162,9 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
         const size_t count = type.count(tensors[0]);
         if (!behavior.short_messages)
             return hk_recv(data, count, type.dtype, source, comm, &options, request);
-        return hk_recv_max(data, count, type.dtype, source, nullptr, comm, &options, request);
+        // With Gloo a message may be shorter, and leaves the rest of the tensor as it is.
+        return hk_recv_max(data, count, type.dtype, source, op.buffers().received_bytes(), comm,
+                           &options, request);
     });
 }
 

@@ -8,7 +8,7 @@ namespace hocket {
 
 struct Behavior {
     std::string name;
-    bool short_messages, untyped_empty_tensors, optional_splits;
+    bool independent_messages, short_messages, untyped_empty_tensors, optional_splits;
     bool results_by_rank, waits_for_callbacks;
     std::string lost_peer_suffix, cpu_only_setting;
 };

@@ -11,6 +11,7 @@
 #include <c10/core/CPUAllocator.h>
 #include <c10/core/StreamGuard.h>
 #include <c10/core/impl/VirtualGuardImpl.h>
+#include <hocket/unstable/ordering.h>
 
 #include <cstring>
 
@@ -457,6 +458,21 @@ void Buffers::copy_in()
     if (mark_) guard.current_stream()->synchronize();
 }
 
+hk_status Buffers::release_targets(hk_comm *comm, int64_t wait_us) const
+{
+    const bool is_receive = received_bytes_ != SIZE_MAX;
+    if (!device_.is_cpu() || !(is_receive || Communicator::has_independent_sends())) return HK_OK;
+    for (const Copy &entry : copies_) {
+        if (!entry.target && is_wrapper(entry.tensor)) continue;
+        const void *memory = entry.target ? entry.target : entry.tensor.const_data_ptr();
+        const size_t bytes = entry.target ? entry.bytes : extent_bytes(entry.tensor);
+        if (const hk_status status = hk_tool_release_memory(comm, memory, bytes,
+                                                            std::max<int64_t>(wait_us, 0)))
+            return status;
+    }
+    return HK_OK;
+}
+
 void Buffers::copy_back()
 {
     if (copies_.empty()) return;
@@ -485,8 +501,22 @@ void Buffers::leak_if_gpu_busy(hk_comm *comm)
         storage.unsafeReleaseStorageImpl();
 }
 
-void Buffers::run_copies() const
+// Other calls may have written the rest of the tensor since the receive was posted.
+void Buffers::shorten(Copy &entry)
 {
+    if (entry.target) {
+        entry.bytes = received_bytes_;
+        return;
+    }
+    void *const whole = stage(entry.bytes);
+    copy_values(view_like(whole, entry.tensor), entry.tensor);
+    copy_bytes(whole, entry.source, received_bytes_);
+    entry.source = whole;
+}
+
+void Buffers::run_copies()
+{
+    if (received_bytes_ < copies_[0].bytes) shorten(copies_[0]);
     for (const Copy &entry : copies_) {
         if (entry.target)
             copy_bytes(entry.target, entry.source, entry.bytes);

@@ -76,6 +76,11 @@ class Buffers {
     void mark_stream();
     void copy_in();
     bool needs_copy_back() const { return !copies_.empty(); }
+    // Returns where to store how much of the only output is valid, if that may be less than all.
+    size_t *received_bytes() { return &received_bytes_; }
+    // Must succeed before copy_back(), which would overwrite the inputs of pending calls otherwise.
+    // See hk_tool_release_memory.
+    hk_status release_targets(hk_comm *, int64_t wait_us) const;
     // Call it once, in any thread, after the operation has succeeded. It waits for its copies.
     void copy_back();
     // Frees all memory, which may take the GIL.
@@ -96,7 +101,8 @@ class Buffers {
     void *stage(size_t bytes);
     void *stage_on_host(size_t bytes);
     void copy_bytes(void *target, const void *source, size_t bytes) const;
-    void run_copies() const;
+    void shorten(Copy &);
+    void run_copies();
     void *pack(at::TensorList);
     void keep(at::TensorList);
     template <class T> T *use_directly(at::TensorList, T *data, Access);
@@ -104,6 +110,7 @@ class Buffers {
     Operation *operation_ = nullptr; // valid until it is issued
     c10::Device device_ = c10::kCPU;
     uint32_t alias_copies_ = 0; // the first entries of copies_, which must run last
+    size_t received_bytes_ = SIZE_MAX;
     c10::SmallVector<c10::Storage, 4> storages_;
     c10::SmallVector<c10::DataPtr, 2> staging_;
     c10::SmallVector<Copy, 2> copies_;

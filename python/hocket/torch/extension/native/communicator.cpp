@@ -28,6 +28,11 @@ hk_tool_routes routes_of(hk_comm *comm)
     return routes;
 }
 
+bool is_independent_send(const Work &work)
+{
+    return work.envelope && work.retrieveOpType() == c10d::OpType::SEND;
+}
+
 void destroy(Communicator &communicator)
 {
     const std::vector<WorkPtr> works = communicator.pending();
@@ -97,6 +102,7 @@ Communicator::Position Communicator::add(WorkPtr work)
     pending_count_++;
     copy_back_count_ += work->needs_copy_back();
     staged_count_ += work->accesses.has_staged();
+    if (is_independent_send(*work)) independent_sends_++;
     return pending_.insert(pending_.end(), std::move(work));
 }
 
@@ -107,6 +113,7 @@ void Communicator::remove(Position position)
     pending_count_--;
     copy_back_count_ -= (*position)->needs_copy_back();
     staged_count_ -= (*position)->accesses.has_staged();
+    if (is_independent_send(**position)) independent_sends_--;
     removed.splice(removed.end(), pending_, position);
 }
 

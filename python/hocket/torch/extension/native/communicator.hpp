@@ -71,7 +71,8 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     void remove(Position);
     std::vector<WorkPtr> pending();
     size_t pending_count() const { return pending_count_; }
-    bool has_staged_accesses() const { return staged_count_; } // among the pending ones
+    bool has_staged_accesses() const { return staged_count_; }         // among the pending ones
+    static bool has_independent_sends() { return independent_sends_; } // in any Communicator
     // Returns whether the program, or a future, still refers to a pending operation.
     bool has_referenced_works();
     // Returns the distinct descriptions of pending operations, as _pending.Call has them.
@@ -97,6 +98,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
   private:
     void poll();
 
+    static inline std::atomic<size_t> independent_sends_{0};
     const unsigned generation_ = fork_generation();
     std::atomic<int> users_{0};
     std::atomic<bool> closed_{false};

@@ -253,6 +253,7 @@ Behavior to_behavior(const py::object &record)
     const auto flag = [&](const char *name) { return record.attr(name).cast<bool>(); };
     const auto text = [&](const char *name) { return record.attr(name).cast<std::string>(); };
     return {.name = text("name"),
+            .independent_messages = flag("independent_messages"),
             .short_messages = flag("short_messages"),
             .untyped_empty_tensors = flag("untyped_empty_tensors"),
             .optional_splits = flag("optional_splits"),

@@ -58,6 +58,12 @@ Operation::Operation(Backend &backend, const char *name, c10d::OpType type, at::
     if (communicator_->has_staged_accesses()) find_earlier();
 }
 
+void Operation::set_envelope(int peer, int tag)
+{
+    if (backend_.behavior.independent_messages && device.is_cpu())
+        work_->envelope.emplace(work_->retrieveOpType(), peer, tag);
+}
+
 void Operation::find_earlier()
 {
     if (!std::exchange(has_found_earlier_, true) && !communicator_->is_inherited())
@@ -70,6 +76,11 @@ void Operation::order(MemoryAccess access)
     for (auto work = earlier_.rbegin(); work != earlier_.rend(); ++work) {
         const MemoryAccess *other = (*work)->accesses.find_conflict(access);
         if (!other) continue;
+        if ((*work)->envelope != work_->envelope) {
+            // An output that has already arrived must not be written after this access.
+            if ((*work)->needs_copy_back()) (*work)->test();
+            continue;
+        }
         work_->follow(*work);
         // A staged write only comes at the end, so the peers need not wait for it.
         if (access.kind() != Access::staged_write) work_->close_gate();

@@ -44,6 +44,8 @@ class Operation : public Caller {
     // Call it before taking any memory.
     std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1,
                                                   bool sums = false);
+    // Describes a send or receive. Call it before taking any memory.
+    void set_envelope(int peer, int tag);
     // Returns false if order() would have no effect.
     bool needs_order(Access access)
     {

@@ -8,6 +8,7 @@
 
 #include <c10/core/StreamGuard.h>
 #include <c10/util/ScopeExit.h>
+#include <hocket/unstable/ordering.h>
 #include <torch/csrc/distributed/c10d/ProcessGroup.hpp>
 
 namespace hocket {
@@ -64,6 +65,8 @@ void Work::follow(const WorkPtr &work)
 {
     if (predecessors_.empty() || predecessors_.back() != work) predecessors_.push_back(work);
     has_predecessors_ = true;
+    work->holds_back_ = true;
+    work->try_update_request();
 }
 
 void Work::close_gate()
@@ -103,7 +106,7 @@ void Work::open_gate()
 
 void Work::start()
 {
-    if (!request && !has_predecessors_) {
+    if (!request && !has_predecessors_ && !buffers.release_targets(communicator_->comm, 0)) {
         settle(HK_OK);
         buffers.release();
         return;
@@ -191,11 +194,13 @@ bool Work::advance(int64_t wait_us)
         return done_;
     if (done_) return true;
     if (gate_ && !is_gate_open_) open_gate();
-    apply_timeout();
+    update_request();
     int finished;
-    const hk_status status = wait_us == poll ? hk_test(&request, &finished)
-                                             : hk_wait_for(&request, wait_us);
+    hk_status status = wait_us == poll ? hk_test(&request, &finished)
+                                       : hk_wait_for(&request, wait_us);
     if (request) return false;
+    if (!status) status = buffers.release_targets(communicator_->comm, wait_us);
+    if (status == HK_WAIT_EXPIRED) return false;
     settle(status);
     lock.unlock();
     // Dropping a storage may take the GIL.
@@ -218,8 +223,7 @@ bool Work::wait_until(Stopwatch &stopwatch, double seconds)
     }
 }
 
-// Sets the timeout of a send or receive, and of those that this Work follows. If another thread
-// has the request, the next one to get it applies the timeout.
+// Sets the timeout of a send or receive, and of those that this Work follows.
 void Work::set_timeout(uint64_t timeout_us)
 {
     std::vector<WorkPtr> found;
@@ -228,8 +232,7 @@ void Work::set_timeout(uint64_t timeout_us)
         Work &work = i ? *found[i - 1] : *this;
         if (work.is_point_to_point()) {
             work.new_timeout_us_ = timeout_us;
-            const std::unique_lock lock(work.request_mutex_, std::try_to_lock);
-            if (lock) work.apply_timeout();
+            work.try_update_request();
         }
         if (!work.has_predecessors_) continue;
         const std::lock_guard lock(work.mutex_);
@@ -238,8 +241,16 @@ void Work::set_timeout(uint64_t timeout_us)
     }
 }
 
-void Work::apply_timeout()
+// If another thread has the request, the next one to get it does this.
+void Work::try_update_request()
 {
+    const std::unique_lock lock(request_mutex_, std::try_to_lock);
+    if (lock) update_request();
+}
+
+void Work::update_request()
+{
+    if (holds_back_ && holds_back_.exchange(false)) hk_tool_request_holds_back(request);
     if (request && new_timeout_us_) hk_request_set_timeout(request, new_timeout_us_.exchange(0));
 }
 
@@ -355,7 +366,7 @@ bool Work::sleep_until_complete(uint64_t timeout_us, bool rotates)
 {
     hk_event *event = nullptr;
     if (const std::lock_guard lock(request_mutex_); request) {
-        apply_timeout();
+        update_request();
         hk_request_event(request, &event);
     }
     const bool expired = event &&

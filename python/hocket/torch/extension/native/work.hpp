@@ -35,6 +35,8 @@ class Work final : public c10d::Work {
     MemoryAccesses accesses; // those that later calls may have to follow
     hk_request *request = nullptr;
     int source = -1; // of a receive
+    // The type, peer and tag of an independent message. Only Works with equal values run in order.
+    std::optional<std::tuple<c10d::OpType, int, int>> envelope;
     // The form of the future's value. Gloo's differs from a plain list of the outputs.
     int chunks = 0; // if not 0, the outputs are split into this many: all first chunks, and so on
     int64_t row_length = 0; // if not 0, the value is a list of lists of this length
@@ -47,7 +49,7 @@ class Work final : public c10d::Work {
 
     // Makes it complete only when these are, the oldest of which is first. Call it before start().
     void follow(std::vector<WorkPtr>);
-    // Adds one of those.
+    // Adds one of those, which uses the same memory.
     void follow(const WorkPtr &);
     // Keeps the operation from starting until they are complete. Its inputs are only copied then.
     void close_gate();
@@ -107,7 +109,8 @@ class Work final : public c10d::Work {
     bool spin();
     void settle(hk_status);
     void set_timeout(uint64_t timeout_us);
-    void apply_timeout(); // request_mutex_ is held
+    void try_update_request();
+    void update_request(); // request_mutex_ is held
     void block(std::chrono::milliseconds timeout);
     void wait_for_future(double seconds);
     c10::IValue future_value();
@@ -120,6 +123,7 @@ class Work final : public c10d::Work {
     std::exception_ptr error_; // constant once done_ is set
     std::atomic<bool> done_{false};
     std::atomic<uint64_t> new_timeout_us_{0}; // not yet applied to `request`; 0: none
+    std::atomic<bool> holds_back_{false};     // likewise: see hk_tool_request_holds_back
     hk_event *gate_ = nullptr;
     bool is_gate_open_ = false; // under request_mutex_
     bool has_predecessors_ = false;
