@@ -13,6 +13,10 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#ifndef SYS_pidfd_open /* headers before Linux 5.3 */
+#define SYS_pidfd_open 434
+#endif
+
 int hki_process_read(int pid, uint64_t at, void *to, size_t bytes, uint64_t mark_at, uint64_t *mark)
 {
     const struct iovec here[] = {{to, bytes}, {mark, sizeof *mark}},
