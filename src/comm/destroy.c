@@ -216,7 +216,7 @@ void hki_comm_leave(hk_comm *comm)
     const uint64_t limit_us = drains ? comm->settings.timeout_us : hki_comm_delivery_us(comm),
                    deadline_us = hki_now_us() + limit_us;
     const bool waits = limit_us != 0;
-    hki_link_update_cancel(comm);
+    hki_link_update_deliver(comm, deadline_us);
     if (drains) hki_engine_wait(e, collectives_drained, comm, deadline_us);
     /* RDMA closes its connections next, which discards what is in flight. */
     const hki_port *remote = comm->routes.remote_port[HKI_P2P];

@@ -46,6 +46,7 @@ static bool has_agreed(void *arg)
     /* A rank aborts only before it has proposed, or when it makes no more calls. */
     if (status == HK_PEER_LOST || status == HK_TIMEOUT) u->doubt = status;
     u->culprit = u->probe->failure.report.culprit;
+    u->delivers = !status;
     hki_link_update_advance(u, status ? HKI_UPDATE_ENDED : HKI_UPDATE_AGREED);
     return true;
 }
@@ -59,15 +60,30 @@ void hki_link_update_await(hki_link_update *u)
 void hki_link_update_cancel(hk_comm *comm)
 {
     hki_link_update *u = comm->link_update;
-    if (!u || atomic_exchange(&u->is_cancelled, true)) return;
+    if (!u) return;
+    if (!u->delivers || hki_has_failed(&comm->tasks)) u->aborts_probe = true;
+    if (atomic_exchange(&u->is_cancelled, true)) return;
     if (u->probe) hki_comm_check(u->probe, hki_now_us());
     hki_link_update_advance(u, u->has_thread ? u->state : HKI_UPDATE_ENDED);
+}
+
+static bool has_delivered(void *arg)
+{
+    const hki_link_update *u = ((const hk_comm *)arg)->link_update;
+    return !u || !u->delivers || u->aborts_probe;
+}
+
+void hki_link_update_deliver(hk_comm *comm, uint64_t deadline_us)
+{
+    hki_link_update_cancel(comm);
+    if (!has_delivered(comm)) hki_engine_wait(comm->engine, has_delivered, comm, deadline_us);
 }
 
 void hki_link_update_poll(hk_comm *comm)
 {
     hki_link_update *u = comm->link_update;
     if (u->state >= HKI_UPDATE_AGREED) {
+        if (u->delivers && hki_has_failed(&comm->tasks)) u->aborts_probe = true;
         /* Frees the stack. After a cancellation, hki_link_update_end may be joining it. */
         if (u->has_thread && !u->is_cancelled) u->has_thread = pthread_tryjoin_np(u->thread, NULL);
         return;

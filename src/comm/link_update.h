@@ -28,6 +28,8 @@ typedef struct hki_link_update {
     pthread_t thread;
     void *(*run)(void *);
     atomic_bool is_cancelled;
+    atomic_bool aborts_probe;
+    bool delivers; /* this rank has agreed, and others may still need its part of the agreement */
     bool has_thread, probes_again, has_paused, has_short_timeout;
     uint32_t attempt;
     uint64_t timeout_us;
@@ -46,8 +48,11 @@ typedef struct hki_link_update {
 void hki_link_update_apply(hk_comm *);
 /* Starts the thread, resumes calls or cancels the probe, when due. comm->link_update is set. */
 void hki_link_update_poll(hk_comm *);
-/* Cancels the probe without waiting. */
+/* Cancels the probe without waiting. After an agreement, only a failure aborts it: all ranks must
+ * adopt the rates that this one has used. */
 void hki_link_update_cancel(hk_comm *);
+/* Cancels it, and waits until the other ranks have this one's part of an agreement. */
+void hki_link_update_deliver(hk_comm *, uint64_t deadline_us);
 /* Cancels it, and gives up the lock until its thread has ended. */
 void hki_link_update_end(hk_comm *);
 /* Counts the collectives that have a plan. Those of an open group have no number yet. */

@@ -134,7 +134,7 @@ static void *run(void *arg)
     u->probe = probe;
     if (probe) {
         probe->tasks.is_unobserved = true;
-        probe->failure.parent_aborted = &u->is_cancelled;
+        probe->failure.parent_aborted = &u->aborts_probe;
         probe->tasks.p2p.in_flight_bytes = 0; /* no data may arrive before its receiver times it */
     }
     const bool starts = probe && !u->is_cancelled;
@@ -150,6 +150,10 @@ static void *run(void *arg)
     u->probe = NULL;
     hki_lock_give(lock);
     if (probe) hki_comm_destroy(probe);
+    hki_lock_take(lock);
+    u->delivers = false;
+    hki_link_update_advance(u, u->state);
+    hki_lock_give(lock);
     return NULL;
 }
 
