@@ -74,6 +74,10 @@ def create_local_id() -> bytes:
     return _new_id(library().hold.hk_tool_id_create_local)
 
 
+def has_port(made: bytes) -> bool:
+    return any(made[4:6])
+
+
 def meet(
     create: Callable[[int], int],
     errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS,
@@ -226,7 +230,7 @@ def init(
     if rank and store is not None:
         seconds = init_timeout or _values.seconds("HOCKET_INIT_TIMEOUT") or 30.0
         return Comm(_join(rank, ranks, store, settings, seconds))
-    made = create_id()
+    made = create_id() if ranks > 1 else create_local_id()
     if store is not None:
         store.set("hocket/id", made)
     try:

@@ -152,6 +152,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_id_create_local": (_I, [_P]),
     "hk_tool_bootstrap_set_flags": (None, [ctypes.c_uint32]),
     "hk_tool_bootstrap_set_variables": (None, [_P]),
+    "hk_tool_bootstrap_set_store": (None, [c_char_p, c_char_p]),
     "hk_tool_flags_of": (ctypes.c_uint32, [_P, _I]),
     "hk_tool_connect_back_listen": (_I, [c_char_p, ctypes.c_uint32, _P]),
     "hk_tool_connect_back_add": (None, [c_char_p, ctypes.c_uint32, c_char_p]),

@@ -52,6 +52,14 @@ void hki_id_write(const hki_rendezvous_address *p, hk_id *id)
     memcpy(b + RANDOM, p->random, sizeof p->random);
 }
 
+bool hki_id_holds_all(const hki_rendezvous_address *p)
+{
+    size_t bytes = 0;
+    for (int i = 0; i < p->ips; i++)
+        if (!hki_address_is_loopback(p->ip[i])) bytes += strchr(p->ip[i], ':') ? 16 : 4;
+    return bytes < RANDOM - ADDRESSES; /* a full list may have been cut short */
+}
+
 bool hki_id_read(const hk_id *id, hki_rendezvous_address *p)
 {
     const uint8_t *b = (const uint8_t *)id->bytes;
@@ -74,7 +82,12 @@ bool hki_id_read(const hk_id *id, hki_rendezvous_address *p)
 
 uint64_t hki_id_job(const hk_id *id) { return hki_get64((const uint8_t *)id->bytes + 8); }
 
-int hki_id_create(hk_id *id) { return hki_id_create_for(id, hki_launch_on_one_host()); }
+/* The id may go to ranks that the launcher has not started. But its own need no network. */
+int hki_id_create(hk_id *id)
+{
+    const int r = hki_id_create_for(id, false);
+    return r && r != -ENOMEM && hki_launch_on_one_host() ? hki_id_create_for(id, true) : r;
+}
 
 int hki_id_create_for(hk_id *id, bool all_here)
 {
@@ -129,7 +142,7 @@ void hki_id_close(const hk_id *id)
     hki_close(listening[1]);
 }
 
-static bool is_remote(const hk_id *id)
+bool hki_id_is_remote(const hk_id *id)
 {
     hki_rendezvous_address root;
     if (!hki_id_read(id, &root) || !root.port) return false;
@@ -154,7 +167,7 @@ void hki_id_add_back(const hk_id *id, uint32_t rank, const hk_id *address)
 bool hki_id_listen_back(const hk_id *id, uint32_t rank, hk_id *address)
 {
     memset(address, 0, sizeof *address);
-    if (!is_remote(id) || hki_id_create_for(address, false)) return false;
+    if (!hki_id_is_remote(id) || hki_id_create_for(address, false)) return false;
     hki_id_add_back(id, rank, address);
     return true;
 }

@@ -233,6 +233,7 @@ static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
     if (!status)
         status = hki_handshake_read_hellos(table, bytes, h->ranks, h->rank, packed, h->hellos,
                                            text);
+    if (!status) status = hki_separate_clones(h, text);
     if (!status) status = agree_on_job(h, text);
     if (status) explicit_bzero(table, bytes);
     explicit_bzero(mine->key, sizeof mine->key);

@@ -59,6 +59,10 @@ void hki_peers_free(hki_handshake *);
 void hki_order_addresses(uint8_t address[HKI_ADDRESSES][16], const uint8_t met[16],
                          const hki_network *own, size_t networks, uint32_t local_rank);
 
+/* Gives each machine a key of its own in the hellos. That takes a round if ranks with one key
+ * differ in their host names or addresses. */
+hk_status hki_separate_clones(hki_handshake *, char text[HKI_RENDEZVOUS_TEXT]);
+
 /* Maps the memory of the other ranks on this host. false: not all of it. Only the first rank of a
  * process does so; the others call hki_share_views after the next round. */
 bool hki_share_memory(hki_handshake *);

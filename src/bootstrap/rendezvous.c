@@ -19,6 +19,7 @@
 
 #define REPORT_US 500000    /* between two calls of hki_idle.missing */
 #define LATE_US 400000      /* how long rank 0 stays to say why the ranks cannot meet */
+#define REDIAL_US 50000     /* after a connection that was closed without any answer */
 #define STRANGERS 64        /* pending connections besides those of all ranks */
 #define IN_A_ROW 64         /* accepted at once, before the ranks are looked after again */
 
@@ -52,6 +53,8 @@ struct hki_rendezvous {
     bool warned_other_job;
     uint64_t dialed_ns;                    /* others: before the connection was made */
     bool unanswered;                       /* others: it was closed without an answer */
+    uint32_t redials;                      /* others: after that, if nothing had ever answered */
+    uint64_t first_redial_us;
     uint32_t gone;                         /* host: ranks that have left, or will not come */
     char turned_away[HKI_RENDEZVOUS_TEXT]; /* host: why somebody is not a rank, for the last word */
     hki_idle idle;
@@ -149,6 +152,15 @@ uint32_t hki_rendezvous_round_trip_us(const hki_rendezvous *rdzv)
 }
 
 uint32_t hki_rendezvous_host_rank(const hki_rendezvous *rdzv) { return rdzv->host_rank; }
+
+bool hki_rendezvous_detach(hki_rendezvous *rdzv, uint32_t rank, hki_stream *out)
+{
+    hki_stream *own = rdzv->acceptor ? &rdzv->connections[rank].stream : &rdzv->stream;
+    if (own->fd < 0 || (!rdzv->acceptor && rank != rdzv->host_rank)) return false;
+    *out = *own;
+    *own = (hki_stream){.fd = -1};
+    return true;
+}
 
 void hki_rendezvous_close(hki_rendezvous *rdzv)
 {
@@ -679,6 +691,24 @@ static hk_status other_round(hki_rendezvous *rdzv, round_buffers *b, uint64_t de
     return read_table(rdzv, b, hki_stream_send(c, &head, b->mine, rdzv->idle, until), until, text);
 }
 
+/* Without a handshake, nothing shows that the root was reached: a proxy accepts at any address. So
+ * the next one gets its turn. An address that is not an id's may also get its root later. */
+static bool redial_unproven(hki_rendezvous *rdzv, uint64_t deadline_us)
+{
+    hki_rendezvous_address *p = &rdzv->address;
+    char first[sizeof *p->ip];
+    if (rdzv->stream.seal || p->identity || !p->ips || hki_sock_pid(rdzv->stream.fd)) return false;
+    if (!rdzv->redials++) rdzv->first_redial_us = hki_now_us();
+    if (p->made && rdzv->redials > (uint32_t)p->ips &&
+        hki_now_us() > rdzv->first_redial_us + HKI_RENDEZVOUS_CLOSED_US)
+        return false;
+    memcpy(first, p->ip[0], sizeof first);
+    memmove(p->ip[0], p->ip[1], (size_t)(p->ips - 1) * sizeof first);
+    memcpy(p->ip[p->ips - 1], first, sizeof first);
+    hki_idle_poll(rdzv->idle, -1, false, hki_min(deadline_us, hki_now_us() + REDIAL_US));
+    return hki_now_us() < deadline_us && !hki_idle_cancelled(rdzv->idle);
+}
+
 /* The root drops a connection that has not joined after 5 s, which happens to a rank that
  * was paused or cut off. A root that has died refuses the new connection at once. A proxy that
  * cannot reach the root closes the connection too, which shows only now if there is no handshake.
@@ -691,10 +721,11 @@ static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
     if (hki_rendezvous_await_root(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
                                   &rdzv->stream))
         return true;
-    if (age_us < HKI_PENDING_US) return false;
+    if (!redial_unproven(rdzv, deadline_us) && (age_us < HKI_PENDING_US || rdzv->redials))
+        return false;
     rdzv->dialed_ns = now_ns;
-    return hki_rendezvous_reconnect(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
-                                    &rdzv->stream);
+    return !hki_rendezvous_reconnect(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
+                                     &rdzv->stream);
 }
 
 hk_status hki_rendezvous_all_gather(hki_rendezvous *rdzv, const void *mine, void *all, size_t bytes,

@@ -19,6 +19,8 @@
 
 #define HKI_RENDEZVOUS_TEXT 256
 #define HKI_RENDEZVOUS_TELL_US 5000000 /* who waits for so long says for whom, once */
+/* After so long of connections that close without an answer, the creator of an id has ended. */
+#define HKI_RENDEZVOUS_CLOSED_US 10000000
 #define HKI_RENDEZVOUS_IPS 20
 
 /* bootstrap/stream.h */
@@ -81,6 +83,9 @@ static inline uint64_t hki_rendezvous_job(const char *name)
 }
 /* Sets the address: that port of a host that all ranks were told of. */
 void hki_rendezvous_at(hki_rendezvous_address *, uint64_t job, const char *host, uint16_t port);
+/* Gives the ids of the calling thread the two IP addresses of its connection to the store that
+ * carries them, which are then tried first. They must stay valid until it passes NULL. */
+void hki_rendezvous_set_store(const char *own, const char *there);
 /* Listens at an address: its sockets in out[0..2), -1 for none. -errno with text on failure. */
 int hki_rendezvous_listen(hki_rendezvous_address *, int out[2], char text[HKI_RENDEZVOUS_TEXT]);
 /* Does the same, but waits until the deadline while another job bootstraps at the address. */
@@ -98,9 +103,9 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *, char text[HKI_REND
 int hki_rendezvous_connect(hki_rendezvous_address *, uint32_t rank, hki_idle idle,
                            uint64_t deadline_us, hki_stream *, char text[HKI_RENDEZVOUS_TEXT]);
 /* Makes one more attempt at an address that hki_rendezvous_connect has reached. Replaces and closes
- * the old stream if it succeeds. */
-bool hki_rendezvous_reconnect(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
-                              uint64_t deadline_us, hki_stream *);
+ * the old stream if it succeeds. Returns as hki_stream_dial, or -EBUSY for another job. */
+int hki_rendezvous_reconnect(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
+                             uint64_t deadline_us, hki_stream *);
 /* Does the same with a connection that the root makes within a few seconds (connect_back.h). */
 bool hki_rendezvous_await_root(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
                                uint64_t deadline_us, hki_stream *);
@@ -112,6 +117,7 @@ int hki_id_create(hk_id *);
 int hki_id_create_for(hk_id *, bool all_here);
 /* Writes an address as an id, with as many IP addresses as there is room for. */
 void hki_id_write(const hki_rendezvous_address *, hk_id *);
+bool hki_id_holds_all(const hki_rendezvous_address *); /* but loopback */
 /* Its address; false: these bytes are no id. */
 bool hki_id_read(const hk_id *, hki_rendezvous_address *);
 uint64_t hki_id_job(const hk_id *);
@@ -120,6 +126,8 @@ uint64_t hki_id_job(const hk_id *);
 bool hki_id_claim(uint64_t job, int listening[2]);
 /* Returns whether this process has made the id, and not used it yet. */
 bool hki_id_is_own(const hk_id *);
+/* Returns whether the id has a port, and an address that is not this host's. */
+bool hki_id_is_remote(const hk_id *);
 /* Closes them instead, if no bootstrap has taken them. */
 void hki_id_close(const hk_id *);
 /* Listens for the creator of `id` (connect_back.h), and adds that address as the one of `rank`.
@@ -176,6 +184,8 @@ hk_status hki_rendezvous_all_gather(hki_rendezvous *, const void *mine, void *al
 /* Between two rounds: is the wait cancelled, or has a rank gone, as far as can be seen here? The
  * next round says which. */
 bool hki_rendezvous_interrupted(const hki_rendezvous *);
+/* After the last round: moves the connection with that rank to the caller, if there is one. */
+bool hki_rendezvous_detach(hki_rendezvous *, uint32_t rank, hki_stream *);
 /* Also after a failure; closes its sockets. */
 void hki_rendezvous_close(hki_rendezvous *);
 

@@ -18,9 +18,20 @@
 #define LONGEST_US 2000000 /* the same at most, and between two look-ups of a name */
 #define GONE_US 1000000    /* after refusals for this long, the creator of the id has ended */
 #define BACK_US 3000000    /* the same, if it may connect back */
+#define ANSWER_US 2000000  /* for the root's part of the handshake; doubled if it is too short */
 #define REFUSALS 3         /* in a row, until this rank believes them */
 #define NAMES 8            /* of a local socket: other users may have taken the first ones */
 #define BUSY_US 200000     /* between attempts while another job has the address */
+
+static _Thread_local struct {
+    const char *own, *there;
+} store_route;
+
+void hki_rendezvous_set_store(const char *own, const char *there)
+{
+    store_route.own = own;
+    store_route.there = there;
+}
 
 void hki_rendezvous_at(hki_rendezvous_address *p, uint64_t job, const char *host, uint16_t port)
 {
@@ -117,9 +128,10 @@ static int listen_at(hki_rendezvous_address *p, bool tcp, uint32_t *other, int o
     if (!tcp || hki_address_is_loopback(p->host)) return 0; /* all ranks are here */
     /* Only a numeric address means the same to everybody. Others may know a name by another address
      * than its own host does: Debian and Ubuntu write "127.0.1.1 HOSTNAME" into /etc/hosts. */
-    const bool binds = hki_address_is_numeric(p->host) &&
-                       (hki_address_is_local(p->host) || !leads_here(p->host));
-    out[1] = hki_tcp_listen_high(binds ? p->host : "", &p->port, 256);
+    const bool is_foreign = hki_address_is_numeric(p->host) && !leads_here(p->host);
+    out[1] = is_foreign
+                 ? -EADDRNOTAVAIL
+                 : hki_tcp_listen_high(hki_address_is_local(p->host) ? p->host : "", &p->port, 256);
     if (out[1] >= 0) return 0;
     if (p->tcp_optional) {
         HKI_LOG(WARN, BOOTSTRAP, 0, "cannot listen at %s (%s): only ranks on this host can join",
@@ -189,13 +201,51 @@ int hki_rendezvous_acquire(hki_rendezvous_address *p, hki_idle idle, uint64_t de
     }
 }
 
+static void move_forward(hki_rendezvous_address *p, int from, int to)
+{
+    char ip[64];
+    memcpy(ip, p->ip[from], sizeof ip);
+    memmove(p->ip[to + 1], p->ip[to], (size_t)(from - to) * sizeof ip);
+    memcpy(p->ip[to], ip, sizeof ip);
+}
+
+/* Returns the index of an address, or `ips`. */
+static int find_ip(const hki_rendezvous_address *p, const char *ip)
+{
+    int i = 0;
+    while (i < p->ips && strcmp(p->ip[i], ip) != 0)
+        i++;
+    return i;
+}
+
+/* An id that cannot hold all addresses keeps that of the host name, which Gloo would use. It comes
+ * after the advertised one and the store's. Other hosts are spared the name lookup. */
+static void keep_named_address(hki_rendezvous_address *p)
+{
+    enum { PLACE = 2 };
+    char name[256] = "", named[HKI_RENDEZVOUS_IPS][64];
+    if (hki_id_holds_all(p) || hki_env("HOCKET_SOCKET_IFNAME")) return;
+    gethostname(name, sizeof name - 1);
+    for (int n = hki_resolve(name, named, HKI_RENDEZVOUS_IPS), k = 0; k < n; k++) {
+        if (hki_address_is_loopback(named[k]) || !hki_address_is_local(named[k])) continue;
+        const int at = (int)hki_min((size_t)find_ip(p, named[k]), (size_t)p->ips - 1);
+        memcpy(p->ip[at], named[k], sizeof *named);
+        if (at > PLACE) move_forward(p, at, PLACE);
+        return;
+    }
+}
+
 int hki_rendezvous_listen_new(hki_rendezvous_address *p, bool all_here, int out[2])
 {
     uint32_t other;
     memset(p, 0, sizeof *p);
     hki_random(&p->job, sizeof p->job);
     hki_random(p->random, sizeof p->random);
-    if (!all_here) p->ips = hki_own_addresses(p->ip, HKI_RENDEZVOUS_IPS, "");
+    if (!all_here) {
+        p->ips = hki_own_addresses(p->ip, HKI_RENDEZVOUS_IPS,
+                                   store_route.own ? store_route.own : "");
+        keep_named_address(p);
+    }
     hki_rendezvous_complete(p);
     const int r = listen_at(p, !all_here, &other, out);
     hki_rendezvous_complete(p); /* now with its port */
@@ -224,13 +274,16 @@ typedef struct dialing {
     hki_stream *stream;
     char *text;
     char conflict[HKI_RENDEZVOUS_TEXT]; /* the last other job seen at the address, or "" */
+    uint64_t answer_us; /* for a handshake, as a proxy accepts at any address; 0: no limit */
 } dialing;
 
 /* Opens the stream over a new TCP socket, or returns the error that `fd` is. */
 static int open_stream(const hki_rendezvous_address *p, dialing *d, int fd)
 {
-    const hki_dial_limits limits = {d->idle, hki_min(d->deadline_us, hki_now_us() + d->each_us),
-                                    d->deadline_us};
+    const uint64_t connect_us = hki_min(d->deadline_us, hki_now_us() + d->each_us);
+    const hki_dial_limits limits = {
+        d->idle, connect_us,
+        d->answer_us ? hki_min(d->deadline_us, connect_us + d->answer_us) : d->deadline_us};
     return fd < 0 ? fd : hki_stream_dial(d->stream, fd, p->proof, &limits, d->text);
 }
 
@@ -287,14 +340,16 @@ static bool replace_stream(hki_stream *old, const hki_stream *opened)
     return true;
 }
 
-bool hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
-                              uint64_t deadline_us, hki_stream *stream)
+int hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
+                             uint64_t deadline_us, hki_stream *stream)
 {
     char ignored[HKI_RENDEZVOUS_TEXT];
     hki_stream opened;
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, ""};
-    return !attempt(p, &d) && !(p->identity && check_identity(p, &d)) &&
-           replace_stream(stream, &opened);
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, "", 0};
+    int r = attempt(p, &d);
+    if (!r && p->identity) r = check_identity(p, &d);
+    if (!r) replace_stream(stream, &opened);
+    return r;
 }
 
 bool hki_rendezvous_await_root(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
@@ -302,7 +357,7 @@ bool hki_rendezvous_await_root(const hki_rendezvous_address *p, uint32_t rank, h
 {
     char ignored[HKI_RENDEZVOUS_TEXT];
     hki_stream opened;
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, ""};
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, "", 0};
     const uint64_t until_us = hki_min(deadline_us, hki_now_us() + BACK_US);
     while (hki_connect_back_listens(p->job, rank, ignored) && hki_now_us() < until_us &&
            !hki_idle_cancelled(idle)) {
@@ -362,7 +417,7 @@ static void look_up_host(hki_rendezvous_address *p, look_up *l)
     l->pause_us = hki_min(l->pause_us * 2, LONGEST_US);
 }
 
-/* Has the host closed the connection again and again, without an answer to the proof? */
+/* Has the host refused the proof again and again? */
 static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *times,
                         uint64_t from_us, char text[HKI_RENDEZVOUS_TEXT])
 {
@@ -376,29 +431,27 @@ static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *ti
     return true;
 }
 
-/* Others know the maker of an id by any of its addresses. Those in networks of this host are tried
- * first: packets to the others may get lost, and that takes time. */
+/* Others know the maker of an id by any of its addresses. That of the store is tried first, then
+ * those in networks of this host: packets to the others may get lost, and that takes time. */
 static void near_ones_first(hki_rendezvous_address *p)
 {
     hki_network own[128];
     const size_t n = hki_networks(own, HKI_COUNT(own));
     for (int i = 0, near = 0; i < p->ips; i++) {
-        char ip[64];
         uint8_t address[16];
         hki_address_pack(p->ip[i], address);
-        if (!hki_network_of(own, n, address)) continue;
-        memcpy(ip, p->ip[i], sizeof ip);
-        memmove(p->ip[near + 1], p->ip[near], (size_t)(i - near) * sizeof ip);
-        memcpy(p->ip[near++], ip, sizeof ip);
+        if (hki_network_of(own, n, address)) move_forward(p, i, near++);
     }
+    const int store = store_route.there ? find_ip(p, store_route.there) : p->ips;
+    if (store < p->ips) move_forward(p, store, 0);
 }
 
 int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
                            uint64_t deadline_us, hki_stream *stream, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint64_t begin = hki_now_us();
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, text, ""};
-    uint64_t pause_us = 500;
+    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, text, "", ANSWER_US};
+    uint64_t pause_us = 500, closed_us = 0; /* since when all attempts end without an answer */
     uint32_t refusals = 0;
     hki_prng chance = {.state = begin ^ (uint64_t)rank << 40};
     look_up names = {begin, 50000};
@@ -410,6 +463,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
     hki_idle_note(idle, listens, p->shown, NULL);
     for (bool told = false;;) {
         look_up_host(p, &names);
+        const uint64_t round_us = hki_now_us();
         int r = attempt(p, &d);
         if (!r && p->identity && !p->defers_identity) r = check_identity(p, &d);
         if (r != -EACCES && !*listens) refusals = 0; /* else the root dials only now and then */
@@ -418,8 +472,12 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
             return r;
         const uint64_t now = hki_now_us();
         if (hki_absence_lasts(&absence, p, now, text)) return r;
-        const bool gone = p->made && r == -ECONNREFUSED;
-        if (gone && now >= hki_min(deadline_us, begin + gone_us)) {
+        if (now > round_us + d.answer_us) d.answer_us *= 2;
+        closed_us = r != -ECONNRESET ? 0 : closed_us ? closed_us : now;
+        const bool gone = closed_us
+                              ? now >= closed_us + HKI_RENDEZVOUS_CLOSED_US
+                              : r == -ECONNREFUSED && now >= hki_min(deadline_us, begin + gone_us);
+        if (p->made && gone) {
             char host[64];
             hki_hostname(host);
             snprintf(text, HKI_RENDEZVOUS_TEXT,

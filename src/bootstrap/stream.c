@@ -10,6 +10,8 @@
 
 #define HEAD HKI_HANDSHAKE_HEAD
 
+enum { HAS_FILE = HEAD, WANTS_REFUSAL }; /* bytes of a prologue */
+
 hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hki_security security,
                          char text[HKI_RENDEZVOUS_TEXT])
 {
@@ -116,10 +118,10 @@ static void send_version(int fd, const hki_sodium *sodium, const uint8_t key[HKI
     hki_sock_write(fd, frame, (size_t)(at - frame));
 }
 
-/* Message 1 is complete. Byte 32 of its hello says whether a secret file is behind it. */
+/* Message 1 is complete. */
 static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, const hki_proof *p)
 {
-    const bool file = pending->first[HEAD];
+    const bool file = pending->first[HAS_FILE];
     if (!p->sodium) {
         uint8_t plain[HEAD];
         const bool told = c->objection;
@@ -137,6 +139,16 @@ static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, const 
     return false;
 }
 
+/* A proxy closes a connection too, if nobody listens behind it. So a rank asks for a refusal. */
+static hki_reading refuse_key(const hki_stream *c, const hki_pending *pending)
+{
+    uint8_t refusal[HEAD];
+    put_head(refusal, HKI_REFUSAL, 0);
+    if (pending->first[WANTS_REFUSAL] && !pending->is_credible)
+        hki_sock_write(c->fd, refusal, HEAD);
+    return HKI_READ_GONE;
+}
+
 hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, const hki_proof *p,
                               char refusal[HKI_RENDEZVOUS_TEXT])
 {
@@ -151,7 +163,7 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, const hki_pro
     }
     if ((r = hki_pending_read(pending, HKI_NOISE_1)) != HKI_READ_ALL) return r;
     if (!pending->is_credible)
-        return answer(c, pending, head.version, p) ? HKI_READ_MORE : HKI_READ_GONE;
+        return answer(c, pending, head.version, p) ? HKI_READ_MORE : refuse_key(c, pending);
     if ((r = hki_pending_confirm(pending, p->sodium)) != HKI_READ_ALL) return r;
     if (head.version == HKI_HANDSHAKE_VERSION) {
         c->seal = hki_seal_new_small(p->sodium, pending->keys);
@@ -162,12 +174,12 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, const hki_pro
     return c->seal ? HKI_READ_ALL : HKI_READ_GONE;
 }
 
-/* Without a secret, the root may answer in the clear: it has no libsodium, or refuses. */
+/* The root refuses in the clear. Without a secret, it may also say that it has no libsodium. */
 static bool is_plain_reply(const hki_connector *connector, const hki_proof *p,
                            hki_handshake_head *head)
 {
-    return connector->reply_bytes >= HEAD && !hki_proof_needed(p) &&
-           hki_handshake_read_head(connector->reply, head);
+    return connector->reply_bytes >= HEAD && hki_handshake_read_head(connector->reply, head) &&
+           (head->kind == HKI_REFUSAL || !hki_proof_needed(p));
 }
 
 static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
@@ -183,7 +195,8 @@ static hki_connect_state run_connector(hki_connector *connector, int fd, const h
     hki_connect_request request = {.sodium = p->sodium, .key = p->key};
     hki_connect_state state = HKI_CONNECT_PENDING;
     put_head(request.hello, HKI_PROVE, 0);
-    request.hello[HEAD] = p->file;
+    request.hello[HAS_FILE] = p->file;
+    request.hello[WANTS_REFUSAL] = true;
     while (state == HKI_CONNECT_PENDING || state == HKI_CONNECT_AUTHENTICATING) {
         const bool connects = state == HKI_CONNECT_PENDING;
         if (is_plain_reply(connector, p, &(hki_handshake_head){0}) ||
@@ -212,8 +225,10 @@ int hki_stream_dial(hki_stream *c, int fd, const hki_proof *p, const hki_dial_li
             r = head.version == HKI_HANDSHAKE_VERSION ? -EACCES : other_version(head.version, text);
     } else if (state == HKI_CONNECT_UNREACHABLE) {
         r = -connector.error;
+    } else if (state == HKI_CONNECT_REJECTED) {
+        r = connector.reply_bytes ? -EBADMSG : -ECONNRESET;
     } else if (state != HKI_CONNECT_DONE) {
-        r = state == HKI_CONNECT_REJECTED ? -EACCES : -ETIMEDOUT;
+        r = -ETIMEDOUT;
     } else if (p->sodium && *connector.payload != HKI_HANDSHAKE_VERSION) {
         send_version(fd, p->sodium, keys.out, NULL);
         r = other_version(*connector.payload, text);

@@ -47,13 +47,13 @@ typedef struct hki_dial_limits {
 } hki_dial_limits;
 
 /* Opens a stream over a socket of hki_tcp_dial, which is closed on failure. The proof may be NULL.
- * Returns 0; -EACCES if the root does not accept the key; -EPROTO with text if retrying is
- * pointless; or another -errno. */
+ * Returns 0; -EACCES if the root refuses the key; -ECONNRESET if the connection is closed without
+ * an answer; -EPROTO with text if retrying is pointless; or another -errno. */
 int hki_stream_dial(hki_stream *, int fd, const hki_proof *, const hki_dial_limits *,
                     char text[HKI_RENDEZVOUS_TEXT]);
 /* Continues the root's handshake on the stream of a pending TCP connection, without waiting. ALL:
  * the stream is open; if it is not encrypted, `first` has the head of its first frame. GONE: close
- * it without an answer. `refusal` is written only for an authenticated rank of another version. */
+ * it. `refusal` is written only for an authenticated rank of another version. */
 hki_reading hki_stream_accept(hki_stream *, hki_pending *, const hki_proof *,
                               char refusal[HKI_RENDEZVOUS_TEXT]);
 void hki_stream_close(hki_stream *);

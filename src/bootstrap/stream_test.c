@@ -151,6 +151,15 @@ static void guess(void)
     }
 }
 
+/* Only a rank that asks for it gets a refusal. */
+static void guess_and_ask(void)
+{
+    const hki_proof wrong = {.sodium = hki_sodium_get(), .file = true, .known = true, .key = {77}};
+    const hki_dial_limits limits = {idle, soon(), soon()};
+    hki_stream stream;
+    MUST(hki_stream_dial(&stream, dial(), &wrong, &limits, NULL) == -EACCES);
+}
+
 /* ---- What somebody on the way can do to a proof */
 
 enum { ONE = HKI_NOISE_1, TWO = HKI_NOISE_2, SENT = ONE + TWO + HKI_NOISE_3 };
@@ -296,6 +305,7 @@ static void a_frame_may_exceed_the_socket_buffer(void **state)
     hki_stream_close(&stream);
 }
 
+static void a_wrong_key_is_refused(void **state) { meet_in_spite_of(guess_and_ask, true); }
 static void a_wrong_number_of_ranks(void **state) { meet_in_spite_of(claim_99_ranks, false); }
 static void many_slow_connections(void **state) { meet_in_spite_of(hold_many, true); }
 static void many_without_a_secret(void **state) { meet_in_spite_of(hold_many, false); }
@@ -313,6 +323,7 @@ int main(void)
         cmocka_unit_test(a_repetition_stays_out),
         cmocka_unit_test(who_does_not_listen_is_sent_away),
         cmocka_unit_test(a_frame_may_exceed_the_socket_buffer),
+        TEST(a_wrong_key_is_refused),
         TEST(a_wrong_number_of_ranks),
         TEST(many_slow_connections),
         TEST(many_without_a_secret),

@@ -154,6 +154,11 @@ HK_API void hk_tool_bootstrap_set_flags(uint32_t flags) { hki_comm_set_bootstrap
 
 HK_API void hk_tool_bootstrap_set_variables(const char *const *pairs) { hki_env_override(pairs); }
 
+HK_API void hk_tool_bootstrap_set_store(const char *own, const char *store)
+{
+    hki_rendezvous_set_store(own, store);
+}
+
 HK_API uint32_t hk_tool_flags_of(hk_comm *comm, int rank)
 {
     return (uint32_t)rank < comm->layout->ranks ? comm->routes.peers[rank]->flags : 0;

@@ -37,6 +37,15 @@ void hki_bell_ring(int fd, const char *name)
      * sleeps there. */
 }
 
+bool hki_bell_is_elsewhere(int fd, const char *name)
+{
+    struct sockaddr_un a;
+    const socklen_t n = hki_unix_name(&a, name);
+    return HKI_RETRY(sendto(fd, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&a, n)) <
+               0 &&
+           errno == ECONNREFUSED;
+}
+
 bool hki_bell_clear(int fd)
 {
     char b[8];

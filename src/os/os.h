@@ -61,7 +61,7 @@ uint64_t hki_available_bytes(void);    /* of memory, within cgroup limits; 0: no
 /* ---- Who am I */
 void hki_hostname(char out[64]);
 /* Processes with equal keys have one kernel and one network namespace or, where the kernel has no
- * boot id, one host name. */
+ * boot id, one host name. Clones of a virtual machine have equal keys too (bootstrap/clones.c). */
 uint64_t hki_machine_key(void);
 uint64_t hki_host_key(void);    /* the same, unless HOCKET_HOST_KEY pretends */
 uint64_t hki_process_key(void); /* tells this process from all others */
@@ -171,6 +171,7 @@ int hki_recv_fds(int sock, int *fds, size_t count, void *note, size_t n, uint64_
 /* Opens one under a random name, which is written to name. */
 int hki_bell_open(char name[32]);
 void hki_bell_ring(int fd, const char *name);
+bool hki_bell_is_elsewhere(int fd, const char *name); /* Rings it; true: this kernel has none. */
 bool hki_bell_clear(int fd); /* had it rung? */
 
 /* ---- TCP */

@@ -6,6 +6,7 @@
 
 #include <arpa/inet.h>
 #include <errno.h>
+#include <ifaddrs.h>
 #include <linux/sockios.h>
 #include <netdb.h>
 #include <netinet/in.h>
@@ -418,6 +419,27 @@ void hki_address_unpack(const uint8_t in[16], char out[64])
         inet_ntop(AF_INET6, in, out, 64);
 }
 
+/* Also returns true if the system does not list its addresses. */
+static bool is_assigned(const char *addr)
+{
+    struct ifaddrs *list;
+    uint8_t wanted[16], own[16];
+    char text[64];
+    hki_address_pack(addr, wanted);
+    hki_address_unpack(wanted, text);
+    if (!*text || !strcmp(text, "0.0.0.0") || hki_address_is_loopback(text) || getifaddrs(&list))
+        return true;
+    bool found = false;
+    for (const struct ifaddrs *i = list; i && !found; i = i->ifa_next) {
+        if (!i->ifa_addr || !numeric_text(i->ifa_addr, text)) continue;
+        hki_address_pack(text, own);
+        found = !memcmp(own, wanted, sizeof own);
+    }
+    freeifaddrs(list);
+    return found;
+}
+
+/* With ip_nonlocal_bind, any address can be bound. */
 bool hki_address_is_local(const char *addr)
 {
     struct sockaddr_storage a;
@@ -428,7 +450,7 @@ bool hki_address_is_local(const char *addr)
     if (fd < 0) return false;
     const bool ok = !bind(fd, (struct sockaddr *)&a, n);
     close(fd);
-    return ok;
+    return ok && is_assigned(addr);
 }
 
 /* ---- Streams */

@@ -20,9 +20,15 @@ Pair = tuple[socket.socket, socket.socket]
 
 
 class IdleProxy:
-    """Relays the connections that a host opens to others, except those to `exempt_port`."""
+    """Relays the connections that a host opens to others, except those to `exempt_port`.
 
-    def __init__(self, owner: job.Job, host: int, resets: bool, exempt_port: int) -> None:
+    Like a sidecar, it accepts first, and closes if it cannot connect within `connect_s`.
+    """
+
+    def __init__(
+        self, owner: job.Job, host: int, resets: bool, exempt_port: int, connect_s: float = 1
+    ) -> None:
+        self._connect_s = connect_s
         self._resets, self._state = resets, memoryview(mmap.mmap(-1, 8)).cast("i")
         self._last_data: dict[Pair, float] = {}
         self._lock = threading.Lock()
@@ -64,7 +70,7 @@ class IdleProxy:
             original = client.getsockopt(socket.SOL_IP, SO_ORIGINAL_DST, 16)
             port, address = struct.unpack("!2xH4s8x", original)
             server.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, 1)
-            server.settimeout(1)
+            server.settimeout(self._connect_s)
             server.connect((socket.inet_ntoa(address), port))
             server.settimeout(None)
             for end in client, server:

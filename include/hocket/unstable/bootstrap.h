@@ -58,6 +58,10 @@ HK_API uint32_t hk_tool_flags_of(hk_comm *, int rank);
  * and a value for each, then NULL, and must stay valid. */
 HK_API void hk_tool_bootstrap_set_variables(const char *const *pairs);
 
+/* Does the same with the two IP addresses of the thread's connection to the store that carries an
+ * id. Ranks try them first. */
+HK_API void hk_tool_bootstrap_set_store(const char *own, const char *store);
+
 /* How this rank reaches the others. The Python binding has a copy of this type. */
 typedef struct hk_tool_routes {
     uint32_t shared_ranks;  /* that share memory with it, itself included */

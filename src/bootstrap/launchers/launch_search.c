@@ -10,7 +10,7 @@
 #include <poll.h>
 #include <stdio.h>
 
-enum { PROBE_US = 500000, MAX_PAUSE_MS = 50, NODES_PER_ROUND = 4 };
+enum { PROBE_US = 500000, FIRST_PROBE_US = 2000000, MAX_PAUSE_MS = 50, NODES_PER_ROUND = 4 };
 
 /* Points `address` at a node of the step. Returns false after the last one. */
 static bool resolve_node(hki_rendezvous_address *address, uint32_t node)
@@ -32,26 +32,22 @@ bool hki_slurm_nodes_resolve(void)
     return true;
 }
 
-static bool accepts(const hki_rendezvous_address *address)
-{
-    bool connected = false;
-    for (int i = 0; i < address->ips && !connected; i++) {
-        const hki_dial_limits limits = {.connect_us = hki_now_us() + PROBE_US};
-        const int fd = hki_tcp_dial(address->ip[i], address->port);
-        hki_stream stream;
-        connected = fd >= 0 && !hki_stream_dial(&stream, fd, NULL, &limits, NULL);
-        if (connected) hki_stream_close(&stream);
-    }
-    return connected;
-}
-
-static bool serves_this_job(const hki_rendezvous_address *address, uint32_t rank)
+/* Returns 0 if the root of this job listens there. */
+static int probe(const hki_rendezvous_address *address, uint32_t rank, uint64_t limit_us)
 {
     hki_stream stream = {.fd = -1};
-    const bool found = hki_rendezvous_reconnect(address, rank, (hki_idle){0},
-                                                hki_now_us() + PROBE_US, &stream);
+    const int r = hki_rendezvous_reconnect(address, rank, (hki_idle){0}, hki_now_us() + limit_us,
+                                           &stream);
     hki_stream_close(&stream);
-    return found;
+    return r;
+}
+
+/* A root that refuses counts too, so that bootstrap can report why. A proxy that accepts does not.
+ */
+static bool has_root(const hki_rendezvous_address *address, uint32_t rank)
+{
+    const int r = probe(address, rank, FIRST_PROBE_US);
+    return !r || r == -EACCES || r == -EPROTO || r == -EBUSY;
 }
 
 static uint32_t own_node(void)
@@ -68,21 +64,21 @@ bool hki_slurm_find_root(const hki_launch *l, const hki_proof *proof, uint64_t d
     *node = l->root ? own_node() : 0;
     if (l->root) return true;
     hki_rendezvous_address first = l->address, other = l->address;
-    other.proof = proof;
+    first.proof = other.proof = proof;
     resolve_node(&first, 0);
     snprintf(text, HKI_RENDEZVOUS_TEXT,
              "no answer from %.80s or another node of the Slurm job: check that rank 0 has "
              "started. Behind a firewall, set HOCKET_PORT_RANGE",
              first.shown);
     uint64_t warn_us = hki_now_us() + HKI_RENDEZVOUS_TELL_US;
-    /* Any listener on the first node counts, so that bootstrap can report a wrong secret. */
-    for (int pause_ms = 1; !accepts(&first); pause_ms = (int)hki_min(2 * pause_ms, MAX_PAUSE_MS)) {
+    for (int pause_ms = 1; !has_root(&first, l->rank);
+         pause_ms = (int)hki_min(2 * pause_ms, MAX_PAUSE_MS)) {
         for (int i = 0; pause_ms == MAX_PAUSE_MS && i < NODES_PER_ROUND; i++) {
             if (!resolve_node(&other, ++*node)) {
                 *node = 0;
                 break;
             }
-            if (serves_this_job(&other, l->rank)) return true;
+            if (!probe(&other, l->rank, PROBE_US)) return true;
         }
         if (hki_now_us() >= deadline_us) return false;
         if (hki_now_us() >= warn_us) {

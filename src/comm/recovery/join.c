@@ -136,7 +136,7 @@ static bool on_one_machine(const hk_comm *comm, const admit_call *a)
     for (uint32_t r = 0; r < comm->routes.shape.ranks; r++)
         all &= comm->routes.peers[r]->machine == here;
     for (uint32_t i = 0; i < a->n; i++)
-        all &= a->requests[i].machine == here;
+        all &= a->requests[i].machine == here && !hki_id_is_remote(&a->requests[i].address);
     return all;
 }
 

@@ -76,6 +76,20 @@ def _job_identity(o: Any) -> bytes:
     return _identity.read(o.group_rank, o.group_size)
 
 
+def _create_id(o: Any, is_basic: bool, identity: bytes) -> bytes:
+    """Opens no port if all ranks are known to be on this host."""
+    is_subgroup = bool(o.global_ranks_in_group) and dist.is_initialized()
+    job_size = dist.get_world_size() if is_subgroup else o.group_size
+    if (
+        o.group_size == 1
+        or ((is_subgroup or _is_default(o)) and _rendezvous.is_of_local_launch(o.store, job_size))
+        or (not is_basic and _rendezvous.are_all_local(o.store, o.group_size, o.timeout, identity))
+    ):
+        return _bootstrap.create_local_id()
+    with _rendezvous.preferring_route_to(o.store):
+        return _bootstrap.create_id()
+
+
 def settings_of(timeout: timedelta, pg_options: Any) -> Config:
     seconds = timeout.total_seconds()
     given = pg_options if isinstance(pg_options, Options) else Options()
@@ -99,11 +113,8 @@ def _bootstrap_through_store(
     is_basic = _rendezvous.is_basic(o.store)
     made = b""
     if o.group_rank == 0:
-        is_local = o.group_size == 1 or (
-            not is_basic and _rendezvous.are_all_local(o.store, o.group_size, o.timeout, identity)
-        )
         with _variables.overriding(variables):
-            made = _bootstrap.create_local_id() if is_local else _bootstrap.create_id()
+            made = _create_id(o, is_basic, identity)
 
     @_variables.overriding(variables)
     def join(at: int) -> int:
@@ -112,9 +123,12 @@ def _bootstrap_through_store(
             made = _rendezvous.share(o.store, o.group_rank, o.timeout, made)
         elif not made:
             made = _rendezvous.ask(o.store, o.group_rank, o.timeout, identity)
-            _rendezvous.listen(o.store, o.group_rank, made)
-        library().hold.hk_tool_bootstrap_set_flags(flags)
-        return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
+        dials = o.group_rank != 0 and _bootstrap.has_port(made)
+        with _rendezvous.preferring_route_to(o.store if dials else None):
+            if dials and not is_basic:
+                _rendezvous.listen(o.store, o.group_rank, made)
+            library().hold.hk_tool_bootstrap_set_flags(flags)
+            return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
     try:

@@ -140,6 +140,41 @@ def are_all_local(store: Any, ranks: int, limit: timedelta, identity: bytes) -> 
         _threads.sleep(next(pauses))
 
 
+def is_of_local_launch(store: Any, ranks: int) -> bool:
+    """Returns whether this is the store of a job of ``ranks`` that a launcher runs on one host."""
+    tcp, get = innermost(store), os.environ.get
+    return (
+        isinstance(tcp, dist.TCPStore)
+        and get("MASTER_PORT") == str(tcp.port)
+        and get("LOCAL_WORLD_SIZE") == get("WORLD_SIZE") == str(ranks)
+        and bool(get("TORCHELASTIC_RUN_ID") or get("HOCKET_LAUNCH"))  # else a script may have guessed
+    )
+
+
+def _route_to(store: Any) -> tuple[bytes, bytes] | tuple[None, None]:
+    """Returns this host's address on the way to a TCPStore, and the store's. Sends nothing."""
+    if isinstance(tcp := innermost(store), dist.TCPStore):
+        with contextlib.suppress(OSError):
+            found = _socket.getaddrinfo(tcp.host.encode(), tcp.port, 0, _socket.SOCK_DGRAM)
+            for family, kind, _, _, address in found:
+                with contextlib.suppress(OSError):
+                    with contextlib.closing(_socket.socket(family, kind)) as probe:
+                        probe.connect(address)
+                        return probe.getsockname()[0].encode(), probe.getpeername()[0].encode()
+    return None, None
+
+
+@contextlib.contextmanager
+def preferring_route_to(store: Any) -> Iterator[None]:
+    """Ids that this thread creates or joins then lead to the store's network first."""
+    set_store, route = library().hold.hk_tool_bootstrap_set_store, _route_to(store)
+    try:
+        set_store(*route)
+        yield
+    finally:
+        set_store(None, None)
+
+
 def is_basic(store: Any) -> bool:
     """Returns whether the store lacks a method that ask() and Answers need."""
     if _is_builtin(store):
