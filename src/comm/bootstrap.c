@@ -5,6 +5,7 @@
 
 #include "bootstrap/connect_back.h"
 #include "bootstrap/launchers/launch.h"
+#include "bootstrap/stream.h"
 #include "comm/links.h"
 #include "diag/log.h"
 #include "net/control/query.h"
@@ -56,6 +57,18 @@ static hk_status make_comm(hk_comm **comm, hki_handshake *h, const hki_settings 
     if (!status) hki_failure_watch(&(*comm)->failure, &(*comm)->tasks, hki_now_us());
     hki_lock_give(&h->engine->lock);
     return status;
+}
+
+/* The control plane needs the bootstrap connections between machines until it has its own. */
+static void hand_over_connections(hk_comm *comm, hki_handshake *h)
+{
+    hki_stream stream;
+    hki_lock_take(&h->engine->lock);
+    for (uint32_t r = 0; comm->routes.remote && r < h->ranks; r++)
+        if (h->hellos[r].machine != h->hellos[h->rank].machine &&
+            hki_rendezvous_detach(h->rendezvous, r, &stream))
+            hki_control_keep_bootstrap(comm->routes.remote, r, stream.fd, stream.seal);
+    hki_lock_give(&h->engine->lock);
 }
 
 static void record_begin(const hki_handshake *h, const hki_rendezvous_address *address)
@@ -144,6 +157,7 @@ static hk_status create_at(hk_comm **comm, hki_rendezvous_address *address, bool
         if (h.engine) hki_peers_note(&h, NULL, NULL, error);
         if (h.rendezvous) HKI_LOG(WARN, BOOTSTRAP, rank, "%s", error);
     } else {
+        hand_over_connections(*comm, &h);
         hki_launcher_record *launcher = hki_launcher();
         if (launcher) atomic_store(&launcher->suffers, 0u); /* it has recovered */
         char how[64];

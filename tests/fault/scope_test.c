@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Under HK_SCOPE_PEER, a rank that ends fails only the operations that need it. */
+#include "os/os.h"
 #include "processes.h"
 
 #include "sample.h"
@@ -386,6 +387,36 @@ static void a_timeout_or_mismatch_ends_one_rank(void **state)
     }
 }
 
+/* Rank 1 has reported the death of rank 2 when it aborts, and its process lives on. */
+static int aborts_after_a_death(int rank, int ranks, int out)
+{
+    hk_comm *comm = join_with_scope(out);
+    uint8_t byte = 0;
+    char name[64]; /* of a socket, by which rank 0 lets rank 1 go */
+    snprintf(name, sizeof name, "hocket-scope-test-%d", (int)getppid());
+    if (rank == 2) raise(SIGKILL);
+    REQUIRE(hk_barrier(comm, NULL, NULL) == HK_PEER_LOST);
+    if (rank == 1) {
+        const int listener = hki_unix_listen(name, 1);
+        REQUIRE(!hk_send(&byte, 1, HK_U8, 0, comm, NULL, NULL));
+        REQUIRE(!hk_recv(&byte, 1, HK_U8, 0, comm, NULL, NULL));
+        hk_comm_abort(comm);
+        REQUIRE(hki_poll_fd(listener, false, hki_now_us() + 20000000));
+    } else {
+        REQUIRE(!hk_recv(&byte, 1, HK_U8, 1, comm, NULL, NULL));
+        REQUIRE(!hk_send(&byte, 1, HK_U8, 1, comm, NULL, NULL));
+        REQUIRE(hk_recv(&byte, 1, HK_U8, 1, comm, NULL, NULL) == HK_PEER_LEFT);
+        REQUIRE(hki_unix_connect(name) >= 0);
+    }
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void an_abort_after_a_death_ends_a_receive(void **state)
+{
+    expect_survivors(3, aborts_after_a_death, 2, NULL);
+}
+
 static int shrinks(int rank, int ranks, int out)
 {
     hk_comm *comm = join_with_scope(out);
@@ -425,6 +456,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_lost_message_keeps_its_place),
         cmocka_unit_test(any_source_waits_only_while_a_send_to_self_can_come),
         cmocka_unit_test(different_flags_are_a_mismatch),
+        cmocka_unit_test(an_abort_after_a_death_ends_a_receive),
         cmocka_unit_test(it_can_still_shrink),
         cmocka_unit_test(an_unknown_scope_is_refused)};
     return cmocka_run_group_tests(tests, NULL, NULL);

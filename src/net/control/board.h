@@ -103,6 +103,10 @@ hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bu
 /* Returns the round trip to the most distant peer of this process so far; 0 for NULL or a mock.
  * The kernel measures it, so it needs no link probe, and differs between ranks. */
 uint64_t hki_control_round_trip_us(hki_board *remote);
+/* Takes over the bootstrap connection with a rank. Until a control link is up, only its end can
+ * show the death of a process that cannot be dialed. `seal` may be NULL. */
+struct hki_seal;
+void hki_control_keep_bootstrap(hki_board *remote, uint32_t rank, int fd, struct hki_seal *seal);
 /* Passes on the latency and the streams that the bootstrap has found. */
 void hki_control_set_shape(hki_board *remote, const hki_shape *);
 

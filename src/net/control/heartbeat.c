@@ -13,6 +13,7 @@
 #define ASK_AGAIN_US 1000000
 #define DELAYED_ACK_US 400000 /* longer than a host delays an acknowledgement */
 #define REFUSALS_US 3000000   /* the longest that refusals delay the report of a broken link */
+#define ANSWER_US 1000000     /* the same for a port that accepts; an idle process needs 200 ms */
 #define REOPEN_US 3000000     /* for a host to accept a control link again */
 
 /* The other rank has answered. */
@@ -31,6 +32,15 @@ void hki_remote_request_heartbeat(hki_remote *c, uint32_t rank, hki_link *l, uin
     hki_remote_note(c, rank, l, &request, NULL);
 }
 
+/* Only the first failure is reported. If that has spared sends and receives, a rank that waits
+ * learns of a second one, such as an abort, as if this one had left. */
+static void say_goodbye(hki_remote *c, uint32_t rank, const hki_link *control)
+{
+    for (hki_link *l = c->control->tcp.links; l; l = l->next)
+        if (l == control || (l->comm == &c->tcp && l->peer == rank && l->state == HKI_UP))
+            hki_remote_note(c, rank, l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+}
+
 /* The peer asks whether this rank is alive, or answers. If our answer meets a broken socket, what
  * is left there is read at once: the question must have left the inbox. */
 void hki_remote_on_heartbeat(hki_remote *c, uint32_t rank, hki_link *l, const hki_frame *f)
@@ -43,6 +53,7 @@ void hki_remote_on_heartbeat(hki_remote *c, uint32_t rank, hki_link *l, const hk
                               .seq = atomic_load(&own->entered),
                               .fingerprint = atomic_load(&own->activity.finished)};
     hki_remote_note(c, rank, l, &answer, NULL);
+    if (c->has_ended_p2p && hki_link_is_control(l)) say_goodbye(c, rank, l);
 }
 
 uint64_t hki_remote_waiter(const hki_control *t, uint64_t now_us)
@@ -196,6 +207,21 @@ static bool is_being_refused(hki_remote *c, uint32_t rank, uint64_t now_us)
     return l && l->state == HKI_DIALING && l->refused && now_us < l->since_us + grace_us(c);
 }
 
+static bool has_answered(const hki_remote_process *p, const hki_link *l)
+{
+    return l->state == HKI_UP || p->answered_us > p->broken_us;
+}
+
+bool hki_remote_awaits_answer(const hki_remote *c, uint32_t rank, uint64_t now_us)
+{
+    const hki_remote_peer *k = &c->others[rank];
+    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_link *l = hki_remote_link(c, rank);
+    return !k->left && !k->disconnected && !c->tcp.peers[rank]->exits && p->broken_us && l &&
+           (l->state == HKI_PROVING || l->state == HKI_GREETING) && !l->was_rejected &&
+           !has_answered(p, l) && now_us < k->lost_us + ANSWER_US + grace_us(c);
+}
+
 static bool is_gone(hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     const hki_remote_peer *k = &c->others[rank];
@@ -205,7 +231,8 @@ static bool is_gone(hki_remote *c, uint32_t rank, uint64_t now_us)
     /* If it answers after a link broke, its other links stay open, and data may be lost. */
     if (!k->left && (k->disconnected || k->answered_us > ended_us + grace_us(c))) return true;
     return at > hki_max(ended_us, hki_remote_last_inbound_us(c, rank, at)) + grace_us(c) &&
-           !(now_us && is_being_refused(c, rank, now_us));
+           !(now_us &&
+             (is_being_refused(c, rank, now_us) || hki_remote_awaits_answer(c, rank, now_us)));
 }
 
 hk_status hki_remote_gone(hki_board *b, uint32_t rank, uint64_t now_us)
@@ -247,14 +274,18 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
     if (*since_us && c->tcp.peers[rank]->exits) return HKI_EXITED;
     if (k->disconnected) return HKI_DISCONNECTED;
     if (*since_us && refused_us) return HKI_REFUSES;
-    if (*since_us) return l->state == HKI_DIALING ? HKI_UNREACHABLE : HKI_DISCONNECTED;
+    /* A proxy accepts connections to a process that has died. */
+    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    if (*since_us && l->state == HKI_DIALING)
+        return l->was_rejected ? HKI_REFUSES : HKI_UNREACHABLE;
+    if (*since_us) return has_answered(p, l) ? HKI_DISCONNECTED : HKI_REFUSES;
     /* A peer that was never connected and now refuses has died or left. It is not stopped. */
     if (refused_us && now_us > hki_max(refused_us, k->draining_us) + grace_us(c))
         return HKI_PRESENT;
     if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;
     /* On a long link, the next note is sent before the last one is acknowledged. */
-    if (l->state != HKI_DIALING && !l->was_rejected &&
+    if (l->state != HKI_DIALING && !l->was_rejected && (!p->broken_us || has_answered(p, l)) &&
         (!hki_tcp_unsent(l->fd) || hki_tcp_acknowledging(l->fd)))
         s->acknowledged_us = now_us;
     const bool acknowledges = s->acknowledged_us && now_us < s->acknowledged_us + DELAYED_ACK_US;

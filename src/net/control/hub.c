@@ -16,7 +16,9 @@
 #define REVERSE_US 5000000
 #define REPLY_US 1500000  /* between two replies to the repeated request to connect back */
 #define SILENT_US 2000000 /* without a heartbeat, until the link is replaced */
-#define ROUND_TRIPS 10    /* in addition to each */
+/* To answer after a break, if its port accepts. It may only be stopped, or a proxy has accepted. */
+#define ACCEPTED_US 10000000
+#define ROUND_TRIPS 10 /* in addition to each */
 
 static hki_link *link_up(const hki_remote_job *job, uint32_t process)
 {
@@ -77,7 +79,7 @@ static void record_reply(hki_remote_job *job, uint32_t process, uint32_t reply)
     if (reply == HKI_PROCESS_IS_ALIVE) {
         p->confirmed_us = hki_now_us();
         hki_query_hide(job, process);
-    } else if (p->state != HKI_PROCESS_OPEN && !link_up(job, process)) {
+    } else if (!link_up(job, process)) {
         hki_job_set_state(job, process,
                           reply == HKI_PROCESS_HAS_LEFT ? HKI_PROCESS_LEFT : HKI_PROCESS_REFUSED);
     }
@@ -106,6 +108,8 @@ bool hki_hub_on_frame(hki_link *l, const hki_frame *f)
         return on_request_received(job, l, f);
     if (f->kind == HKI_FRAME_PROCESS && f->extra == HKI_PROCESS_HAS_LOST_LINK)
         return hki_job_on_lost_link(l, f);
+    if (f->kind == HKI_FRAME_PROCESS && f->extra == HKI_PROCESS_REPLACES_LINK)
+        return l->is_replaced = true;
     if (f->seq == l->peer) return false;
     if (f->kind == HKI_FRAME_PROCESS) {
         if (f->seq == self || f->extra > HKI_PROCESS_HAS_LEFT) return false;
@@ -144,6 +148,24 @@ static void decide(hki_remote_job *job, uint32_t process, uint64_t now_us)
         hki_job_set_state(job, process, HKI_PROCESS_BLOCKED);
 }
 
+/* A process that lives answers again after a break, in one direction or the other. Behind a
+ * firewall that drops, or a proxy that accepts, nothing else shows its death. */
+static void await_answer(hki_remote_job *job, uint32_t process, uint64_t now_us)
+{
+    hki_remote_process *p = &job->processes[process];
+    const hki_link *l = hki_job_link(job, process);
+    if (link_up(job, process)) p->broken_us = 0;
+    if (!p->broken_us || !p->redialed_us || p->state >= HKI_PROCESS_REFUSED ||
+        is_alive(job, process, now_us) || !l || hki_no_descriptor(l->fd))
+        return;
+    const bool is_accepted = l->state == HKI_PROVING || l->state == HKI_GREETING;
+    const uint64_t limit_us = is_accepted && !l->was_rejected ? ACCEPTED_US : REVERSE_US;
+    if (now_us < hki_max(p->redialed_us, p->answered_us) + with_round_trips(job, limit_us)) return;
+    p->is_hidden |= is_accepted; /* a status query would take it for stopped */
+    if (is_accepted) hki_query_hide(job, process);
+    hki_job_set_state(job, process, HKI_PROCESS_REFUSED);
+}
+
 /* The delay keeps a job that ends from dialing one process after another. */
 static bool can_be_hub(const hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
@@ -154,8 +176,11 @@ static bool can_be_hub(const hki_remote_job *job, uint32_t process, uint64_t now
 
 void hki_hub_check(hki_remote_job *job, uint64_t now_us)
 {
-    for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
+    for (uint32_t p = 0; p < job->tcp.shape.ranks; p++) {
+        hki_bootstrap_link_check(job, p);
         if (job->processes[p].state == HKI_PROCESS_REFUSING) decide(job, p, now_us);
+        if (job->processes[p].broken_us) await_answer(job, p, now_us);
+    }
     for (job->hub = 0; !can_be_hub(job, job->hub, now_us);)
         job->hub++; /* at most up to this process */
     if (now_us > job->created_us + HUB_US && hki_job_is_remote(job, job->hub) &&
@@ -165,7 +190,8 @@ void hki_hub_check(hki_remote_job *job, uint64_t now_us)
 }
 
 /* A proxy may have closed only the other end. If that process cannot dial, it has no way to say so.
- * One that is only stopped finds the new link when it resumes. */
+ * One that is only stopped finds the new link when it resumes, and must not take the end of the
+ * old one for a death. */
 void hki_hub_replace_silent(hki_remote_job *job, hki_link *l, uint64_t now_us)
 {
     hki_remote_process *p = &job->processes[l->peer];
@@ -175,6 +201,9 @@ void hki_hub_replace_silent(hki_remote_job *job, hki_link *l, uint64_t now_us)
         now_us < hki_max(p->asked_us, l->since_us) + with_round_trips(job, SILENT_US) ||
         hki_link_is_unacknowledged(l))
         return;
+    hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_PROCESS, .extra = HKI_PROCESS_REPLACES_LINK},
+                  NULL);
+    if (l->state != HKI_UP) return;
     job->has_broken = p->has_broken = true;
     l->state = HKI_DIALING; /* so its end counts as a failed attempt */
     hki_link_broke(l);

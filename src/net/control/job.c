@@ -62,6 +62,8 @@ void hki_job_leave(hki_remote_job *job)
             hki_group_note(l, (hki_group_address){0}, &(hki_frame){.kind = HKI_FRAME_GOODBYE},
                            NULL);
     hki_tcp_flush(&job->tcp);
+    for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
+        hki_bootstrap_link_end(&job->processes[p], HKI_BOOTSTRAP_LEFT, 0);
     t->ended[t->nended++ % HKI_ENDED] = (hki_stored_report){.uid = job->tcp.shape.uid,
                                                             .rank = job->tcp.shape.rank};
     hki_remote_job **at = &t->jobs;
@@ -229,8 +231,12 @@ void hki_remote_record_break(const hki_link *l)
     hki_remote *c = hki_link_is_control(l) ? NULL : hki_tcp_remote(l->comm);
     if (p->state == HKI_PROCESS_LEFT || (c && c->others[l->peer].left)) return;
     job->has_broken = p->has_broken = true;
-    if (!hki_link_has_messages(l) && !(l->out && l->state == HKI_CLOSED)) return;
     const uint64_t now_us = hki_now_us();
+    if (c ? hki_link_has_messages(l) : !l->is_replaced) {
+        p->broken_us = now_us;
+        p->redialed_us = 0;
+    }
+    if (!hki_link_has_messages(l) && !(l->out && l->state == HKI_CLOSED)) return;
     const bool is_broken = c && c->tcp.failed && !atomic_load(&c->board.bulletin->keeps_p2p);
     const bool reopens = !l->comm->peers[l->peer]->exits &&
                          (!c || (!is_broken && l->state == HKI_DIALING));

@@ -31,6 +31,12 @@ typedef struct hki_remote_process {
     uint64_t requested_us; /* it was last asked to connect back */
     uint64_t replied_us;   /* it last replied to that */
     uint64_t confirmed_us; /* the hub last had a connection to it */
+    uint64_t broken_us;    /* a connection to it last ended; a control link that is up clears it */
+    uint64_t answered_us;  /* it last answered a dial itself, unlike a proxy that only accepts */
+    /* Its bootstrap connection, until a control link is up; see hki_control_keep_bootstrap. */
+    bool has_bootstrap;
+    int bootstrap_fd;
+    hki_seal *bootstrap_seal;
 } hki_remote_process;
 
 /* A failure report, or none, of a communicator that does not exist here. */

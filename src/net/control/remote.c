@@ -19,17 +19,22 @@ static void on_greeted(hki_link *l)
     hki_remote_process *p = &job->processes[process];
     const bool is_control = hki_link_is_control(l);
     t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
-    const bool is_back = is_control && p->state == HKI_PROCESS_REFUSED;
+    /* Without a handshake, a proxy may have accepted it in place of a process that has ended. */
+    const bool is_proven = l->state == HKI_UP || (job->tcp.job && job->tcp.job->sodium);
+    const bool is_believed = is_proven || p->state != HKI_PROCESS_REFUSED;
+    const bool is_back = is_control && is_proven && p->state == HKI_PROCESS_REFUSED;
     if (is_back) job->tcp.others[process].refusals_are_final = !hki_job_is_remote(job, process);
-    if (l->out || is_back) hki_job_set_state(job, process, HKI_PROCESS_OPEN);
+    if ((l->out && is_believed) || is_back) hki_job_set_state(job, process, HKI_PROCESS_OPEN);
     if (l->is_reverse) hki_query_hide(job, process);
     if (is_control && l->state == HKI_UP && l->out) p->reset_us = 0;
-    l->comm->peers[l->peer]->unannounced = false;
+    if (is_control && l->state == HKI_UP) hki_bootstrap_link_end(p, HKI_BOOTSTRAP_UNNEEDED, 0);
+    if (is_proven) l->comm->peers[l->peer]->unannounced = false;
     /* What an earlier connection took may be lost. */
     for (hki_remote *c = job->groups; c && is_control && p->has_broken; c = c->next) {
         const uint32_t rank = hki_remote_rank_of(c, process);
         if (rank == c->tcp.shape.ranks) continue;
-        c->tcp.peers[rank]->unannounced = c->others[rank].told_end = false;
+        c->tcp.peers[rank]->unannounced &= !is_proven;
+        c->others[rank].told_end = false;
         c->others[rank].told = 0;
     }
     hki_remote_send_end(l);
@@ -56,6 +61,7 @@ static void on_event(hki_link *l, hki_link_event event)
         break;
     case HKI_LINK_ANSWERED:
         job->processes[hki_link_process(l)].asked_us = 0;
+        job->processes[hki_link_process(l)].answered_us = hki_now_us();
         break;
     case HKI_LINK_DEFERRED:
         if (c) hki_remote_record_reply(c, l->peer, 0, 0);
@@ -71,7 +77,8 @@ static void on_event(hki_link *l, hki_link_event event)
         hki_hub_on_blocked(l, event == HKI_LINK_REJECTED);
         break;
     case HKI_LINK_EOF:
-        if (!l->goodbye && !(c && c->others[l->peer].left)) hki_remote_record_exit(l, false, 0);
+        if (!l->goodbye && !(c && c->others[l->peer].left))
+            hki_remote_record_exit(l->tcp, l->comm->peers[l->peer]->token, false, 0);
         break;
     case HKI_LINK_CORRUPT:
         on_corrupt(l);
@@ -167,7 +174,7 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
         return hki_remote_record_call(hki_tcp_remote(l->comm), l->peer, f);
     l->tcp->end.news |= f->kind == HKI_FRAME_FAIL || f->kind == HKI_FRAME_CALL;
     if (f->kind == HKI_FRAME_GOODBYE && f->extra)
-        hki_remote_record_exit(l, true, (uint8_t)f->seq);
+        hki_remote_record_exit(l->tcp, l->comm->peers[l->peer]->token, true, (uint8_t)f->seq);
     else if (is_control ? !on_control_frame(l, f, payload)
                         : !on_group_frame(hki_tcp_remote(l->comm), l->peer, l, f, payload))
         on_corrupt(l);
@@ -212,7 +219,13 @@ static void close_end(hki_end *end)
     hki_free(end);
 }
 
-static void forked(hki_end *end) { hki_tcp_forked((hki_tcp *)end); }
+static void forked(hki_end *end)
+{
+    for (const hki_remote_job *job = ((hki_control *)end)->jobs; job; job = job->next)
+        for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
+            if (job->processes[p].has_bootstrap) hki_close(job->processes[p].bootstrap_fd);
+    hki_tcp_forked((hki_tcp *)end);
+}
 
 static void announce_exit(hki_end *end, uint8_t code)
 {
@@ -223,6 +236,9 @@ static void announce_exit(hki_end *end, uint8_t code)
     t->exit_code = code;
     for (hki_link *l = t->tcp.links; l; l = l->next)
         if (l->comm) hki_remote_send_end(l);
+    for (hki_remote_job *job = t->jobs; job; job = job->next)
+        for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
+            hki_bootstrap_link_end(&job->processes[p], HKI_BOOTSTRAP_EXITS, code);
 }
 
 static bool progress(hki_end *end)

@@ -69,8 +69,9 @@ struct hki_remote {
     /* Peers monitored in the period that began at `period_us`, and in the one before. */
     uint64_t period_us;
     uint32_t monitored, monitored_before;
-    bool asked; /* is any peer's `asked` set? */
-    bool heard; /* a failure report came */
+    bool asked;                     /* is any peer's `asked` set? */
+    bool heard;                     /* a failure report came */
+    bool spared_p2p, has_ended_p2p; /* our first failure spared them, and a later one did not */
     hki_failure_report failure_report;
     hki_failure_report told; /* our own failure report, for links that come up later */
 };
@@ -149,6 +150,16 @@ void hki_hub_on_blocked(const hki_link *, bool is_refused);
 bool hki_hub_on_frame(hki_link *, const hki_frame *);
 bool hki_remote_is_blocked(hki_board *, uint32_t rank, uint64_t now_us, bool *is_final);
 
+/* ---- bootstrap_link.c */
+typedef enum hki_bootstrap_end {
+    HKI_BOOTSTRAP_UNNEEDED = 1,
+    HKI_BOOTSTRAP_LEFT,
+    HKI_BOOTSTRAP_EXITS
+} hki_bootstrap_end;
+/* Says why it closes the connection, if that is still open. Any other end counts as a break. */
+void hki_bootstrap_link_end(hki_remote_process *, hki_bootstrap_end, uint8_t exit_code);
+void hki_bootstrap_link_check(hki_remote_job *, uint32_t process);
+
 /* ---- calls.c */
 /* Sends the calls after `told` on a link. Returns the last one. */
 uint64_t hki_remote_send_calls(hki_remote *, uint32_t rank, hki_link *, uint64_t told, bool ask);
@@ -174,6 +185,9 @@ void hki_remote_probe_broken(hki_remote *);
  * end of one link can overtake the data on another by any time. */
 uint64_t hki_remote_last_inbound_us(hki_remote *, uint32_t rank, uint64_t now_us);
 hk_status hki_remote_gone(hki_board *, uint32_t rank, uint64_t now_us);
+/* Returns whether a lost rank's port has just accepted, so that its answer may yet show it alive.
+ */
+bool hki_remote_awaits_answer(const hki_remote *, uint32_t rank, uint64_t now_us);
 uint64_t hki_remote_lost_since(const hki_remote *, uint32_t rank);
 hki_presence hki_remote_presence(hki_board *, uint32_t rank, uint64_t now_us, uint64_t *since_us);
 
@@ -193,7 +207,7 @@ bool hki_remote_reply_ended(hki_link *, const hki_tcp_comm *failed);
 /* Answers or stores a frame on a control link whose communicator does not exist here. */
 void hki_remote_on_unknown(hki_link *, const hki_frame *, const void *payload);
 void hki_remote_record_report(hki_remote *, const hki_failure_report *);
-void hki_remote_record_exit(const hki_link *, bool announced, uint8_t code);
+void hki_remote_record_exit(const hki_tcp *, uint64_t token, bool announced, uint8_t code);
 /* Sends the RESET frames of ended links that are due by `now_us`; all if that is UINT64_MAX. */
 void hki_remote_send_counts(hki_remote *, uint64_t now_us);
 /* Returns false if the frame is invalid. */

@@ -88,10 +88,9 @@ void hki_remote_record_report(hki_remote *c, const hki_failure_report *report)
 }
 
 /* An exit also concerns the communicators that have no link to that process. */
-void hki_remote_record_exit(const hki_link *l, bool announced, uint8_t code)
+void hki_remote_record_exit(const hki_tcp *t, uint64_t token, bool announced, uint8_t code)
 {
-    const uint64_t token = l->comm->peers[l->peer]->token;
-    for (const hki_tcp_comm *c = l->tcp->comms; c; c = c->next)
+    for (const hki_tcp_comm *c = t->comms; c; c = c->next)
         for (uint32_t r = 0; r < c->shape.ranks; r++) {
             if (c->peers[r]->token != token) continue;
             c->peers[r]->exits |= announced;
@@ -217,6 +216,8 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n, bool is_death)
     const bool again = c->tcp.failed;
     bool all = true;
     if (!again) c->told = *n;
+    if (!again) c->spared_p2p = atomic_load(&b->bulletin->keeps_p2p);
+    c->has_ended_p2p = c->spared_p2p && !atomic_load(&b->bulletin->keeps_p2p);
     c->job->tcp.failed = c->tcp.failed = true;
     hki_board_revoke(b);
     for (hki_link *l = c->control->tcp.links; l; l = l->next)
@@ -260,7 +261,9 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         const uint64_t since = hki_remote_lost_since(c, r);
         if (since && now_us) hki_remote_last_inbound_us(c, r, hki_now_us()); /* starts its grace */
-        if (!since || c->tcp.peers[r]->exits || now_us <= since + HKI_GRACE_US) continue;
+        if (!since || c->tcp.peers[r]->exits || now_us <= since + HKI_GRACE_US ||
+            hki_remote_awaits_answer(c, r, now_us))
+            continue;
         *n = (hki_failure_report){.status = HK_PEER_LOST, .culprit = r};
         return true;
     }

@@ -43,7 +43,8 @@ enum {
     HKI_PROCESS_HAS_ENDED,
     HKI_PROCESS_HAS_LEFT,
     HKI_PROCESS_HAS_REQUEST,
-    HKI_PROCESS_HAS_LOST_LINK
+    HKI_PROCESS_HAS_LOST_LINK,
+    HKI_PROCESS_REPLACES_LINK
 };                                                                    /* its `extra` */
 enum { HKI_RESET_BY_LISTENER, HKI_RESET_BY_DIALER, HKI_RESET_FINAL }; /* its `extra` */
 

@@ -545,6 +545,7 @@ static bool answered(hki_link *l)
     hki_hello h;
     const ssize_t n = hki_link_get(l, l->reply + l->reply_bytes, HKI_HELLO - l->reply_bytes);
     if (n == -EBADMSG) corrupt(l);
+    l->was_rejected |= n < 0;
     if (n < 0) hki_link_broke(l);
     if (n <= 0) return false;
     l->reply_bytes = (l->reply_bytes + (size_t)n) % HKI_HELLO;

@@ -71,6 +71,7 @@ struct hki_link {
     bool holds_p2p;                /* shared: a send's message may still be unacknowledged */
     bool was_rejected;             /* out: the last handshake was ended by whoever listens there */
     bool goodbye;                  /* the peer said it; what follows is no failure */
+    bool is_replaced;              /* in: its dialer has closed it on purpose */
     bool reset;                    /* once a write has taken that error, reads see an end of file */
     bool may_have_ended;           /* set by each sweep, so that the next write checks first */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */

@@ -9,7 +9,8 @@
 #define POOL_SOCKETS 4 /* one for each channel, so that a new communicator need not wait */
 #define RETRY_US 200000
 #define CONNECT_US 2000000
-#define REFILL_US 2000000 /* for a living peer to replace connections that a proxy has closed */
+#define ANSWER_US 10000000 /* at an address that has never worked, where a proxy may accept */
+#define REFILL_US 2000000  /* for a living peer to replace connections that a proxy has closed */
 
 struct hki_reverse_socket {
     hki_reverse_pool *pool;
@@ -127,7 +128,11 @@ void hki_reverse_sweep(hki_tcp *t, uint64_t now_us)
 {
     for (hki_reverse_pool *p = t->reverse_pools; p; p = p->next)
         for (hki_reverse_socket *s = p->sockets; p->dials && s < p->sockets + POOL_SOCKETS; s++) {
-            if (s->fd >= 0 && s->state == HKI_DIALING && now_us > s->since_us + CONNECT_US) drop(s);
+            const bool is_unproven = s->state == HKI_DIALING ||
+                                     (s->state == HKI_PROVING && !p->known);
+            if (s->fd >= 0 && is_unproven &&
+                now_us > s->since_us + (s->state == HKI_DIALING ? CONNECT_US : ANSWER_US))
+                drop(s);
             if (s->fd < 0 && now_us > s->since_us + RETRY_US) dial(s);
         }
 }
