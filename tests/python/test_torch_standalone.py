@@ -125,6 +125,20 @@ def stays_on_gloo(rank, ranks, place, case):
     assert len(warnings) == 1 and "stays on Gloo" in warnings[0]
 
 
+def creates_devices(rank, ranks, place, kind):
+    select("gloo", kind)
+    dist.init_process_group("gloo", store=dist.FileStore(place, ranks), rank=rank, world_size=ranks)
+    backend = dist.group.WORLD._get_backend(torch.device("cpu"))
+    options = dist.ProcessGroupGloo._Options()
+    options._devices = [backend.create_device(interface="lo"), backend.create_default_device()]
+    dist.destroy_process_group()
+
+
+@pytest.mark.parametrize("kind", ["native", "python"])
+def test_the_replacement_creates_gloos_devices(tmp_path, kind):
+    run(1, tmp_path, creates_devices, kind)
+
+
 @pytest.mark.parametrize("case", ["devices", "subclass", "python"])
 def test_otherwise_there_is_one_warning(tmp_path, case):
     run(2, tmp_path, stays_on_gloo, case)

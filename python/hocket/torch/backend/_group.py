@@ -120,6 +120,15 @@ class Group:
         """It passes for one of gloo's class: torch 2.13 asks before it sets a timeout."""
         return getattr(dist, "ProcessGroupGloo", type(self))
 
+    @staticmethod
+    def create_device(*args: Any, **kwargs: Any) -> Any:
+        """Returns one of Gloo's devices, for the options of a group that stays on Gloo."""
+        return dist.ProcessGroupGloo.create_device(*args, **kwargs)
+
+    @staticmethod
+    def create_default_device(*args: Any, **kwargs: Any) -> Any:
+        return dist.ProcessGroupGloo.create_default_device(*args, **kwargs)
+
     def get_backend(self, device: Any) -> Group:
         return self
 
