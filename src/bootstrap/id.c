@@ -13,7 +13,7 @@
 
 #define MAGIC 0x34304469u /* "iD04" */
 #define ADDRESSES 16
-#define RANDOM 96 /* the last 32 bytes */
+#define RANDOM (ADDRESSES + HKI_ID_ADDRESS_BYTES) /* the last 32 bytes */
 
 typedef struct unused_id {
     struct unused_id *next;
@@ -50,14 +50,6 @@ void hki_id_write(const hki_rendezvous_address *p, hk_id *id)
         b[is_six ? 7 : 6]++;
     }
     memcpy(b + RANDOM, p->random, sizeof p->random);
-}
-
-bool hki_id_holds_all(const hki_rendezvous_address *p)
-{
-    size_t bytes = 0;
-    for (int i = 0; i < p->ips; i++)
-        if (!hki_address_is_loopback(p->ip[i])) bytes += strchr(p->ip[i], ':') ? 16 : 4;
-    return bytes < RANDOM - ADDRESSES; /* a full list may have been cut short */
 }
 
 bool hki_id_read(const hk_id *id, hki_rendezvous_address *p)

@@ -22,6 +22,7 @@
 /* After so long of connections that close without an answer, the creator of an id has ended. */
 #define HKI_RENDEZVOUS_CLOSED_US 10000000
 #define HKI_RENDEZVOUS_IPS 20
+#define HKI_ID_ADDRESS_BYTES 80
 
 /* bootstrap/stream.h */
 typedef struct hki_stream hki_stream;
@@ -117,7 +118,6 @@ int hki_id_create(hk_id *);
 int hki_id_create_for(hk_id *, bool all_here);
 /* Writes an address as an id, with as many IP addresses as there is room for. */
 void hki_id_write(const hki_rendezvous_address *, hk_id *);
-bool hki_id_holds_all(const hki_rendezvous_address *); /* but loopback */
 /* Its address; false: these bytes are no id. */
 bool hki_id_read(const hk_id *, hki_rendezvous_address *);
 uint64_t hki_id_job(const hk_id *);

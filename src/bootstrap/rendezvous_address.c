@@ -218,13 +218,21 @@ static int find_ip(const hki_rendezvous_address *p, const char *ip)
     return i;
 }
 
+static bool fits_into_id(const hki_rendezvous_address *p)
+{
+    size_t bytes = 0;
+    for (int i = 0; i < p->ips; i++)
+        if (!hki_address_is_loopback(p->ip[i])) bytes += strchr(p->ip[i], ':') ? 16 : 4;
+    return bytes < HKI_ID_ADDRESS_BYTES; /* a full list may have been cut short */
+}
+
 /* An id that cannot hold all addresses keeps that of the host name, which Gloo would use. It comes
  * after the advertised one and the store's. Other hosts are spared the name lookup. */
 static void keep_named_address(hki_rendezvous_address *p)
 {
     enum { PLACE = 2 };
     char name[256] = "", named[HKI_RENDEZVOUS_IPS][64];
-    if (hki_id_holds_all(p) || hki_env("HOCKET_SOCKET_IFNAME")) return;
+    if (fits_into_id(p) || hki_env("HOCKET_SOCKET_IFNAME")) return;
     gethostname(name, sizeof name - 1);
     for (int n = hki_resolve(name, named, HKI_RENDEZVOUS_IPS), k = 0; k < n; k++) {
         if (hki_address_is_loopback(named[k]) || !hki_address_is_local(named[k])) continue;

@@ -148,6 +148,20 @@ static void decide(hki_remote_job *job, uint32_t process, uint64_t now_us)
         hki_job_set_state(job, process, HKI_PROCESS_BLOCKED);
 }
 
+static void check_bootstrap_link(hki_remote_job *job, uint32_t process, uint64_t now_us)
+{
+    hki_remote_process *p = &job->processes[process];
+    uint8_t code = 0;
+    const hki_bootstrap_end end = hki_bootstrap_link_read(p, &code);
+    if (end == HKI_BOOTSTRAP_UNNEEDED) return;
+    if (end == HKI_BOOTSTRAP_LEFT) return hki_job_set_state(job, process, HKI_PROCESS_LEFT);
+    if (end == HKI_BOOTSTRAP_EXITS)
+        hki_remote_record_exit(job->tcp.tcp, job->peer[process].token, true, code);
+    job->has_broken = p->has_broken = true;
+    p->broken_us = now_us;
+    p->redialed_us = 0;
+}
+
 /* A process that lives answers again after a break, in one direction or the other. Behind a
  * firewall that drops, or a proxy that accepts, nothing else shows its death. */
 static void await_answer(hki_remote_job *job, uint32_t process, uint64_t now_us)
@@ -177,7 +191,7 @@ static bool can_be_hub(const hki_remote_job *job, uint32_t process, uint64_t now
 void hki_hub_check(hki_remote_job *job, uint64_t now_us)
 {
     for (uint32_t p = 0; p < job->tcp.shape.ranks; p++) {
-        hki_bootstrap_link_check(job, p);
+        check_bootstrap_link(job, p, now_us);
         if (job->processes[p].state == HKI_PROCESS_REFUSING) decide(job, p, now_us);
         if (job->processes[p].broken_us) await_answer(job, p, now_us);
     }

@@ -212,6 +212,18 @@ void hki_job_set_state(hki_remote_job *job, uint32_t process, hki_reachability s
         hki_remote_record_leave(c, hki_remote_rank_of(c, process));
 }
 
+/* An exit also concerns the communicators that have no link to that process. */
+void hki_remote_record_exit(const hki_tcp *t, uint64_t token, bool announced, uint8_t code)
+{
+    for (const hki_tcp_comm *c = t->comms; c; c = c->next)
+        for (uint32_t r = 0; r < c->shape.ranks; r++) {
+            if (c->peers[r]->token != token) continue;
+            c->peers[r]->exits |= announced;
+            if (announced) c->peers[r]->exit_code = code;
+            c->peers[r]->unannounced |= !announced;
+        }
+}
+
 /* All control frames but setup messages are repeated. */
 static void lose_setup_messages(hki_remote_job *job, uint32_t process, uint64_t now_us)
 {

@@ -411,6 +411,18 @@ uint64_t hki_control_round_trip_us(hki_board *remote)
     return remote && remote->ops == &ops ? hki_remote_of(remote)->control->round_trip_us : 0;
 }
 
+void hki_control_keep_bootstrap(hki_board *remote, uint32_t rank, int fd, hki_seal *seal)
+{
+    const hki_remote *c = hki_remote_of(remote);
+    hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_link *l = hki_remote_link(c, rank);
+    p->has_bootstrap = true;
+    p->bootstrap_fd = fd;
+    p->bootstrap_seal = seal;
+    if ((l && l->state == HKI_UP) || !hki_tcp_has_spare_descriptors())
+        hki_bootstrap_link_end(p, HKI_BOOTSTRAP_UNNEEDED, 0);
+}
+
 void hki_control_set_shape(hki_board *remote, const hki_shape *shape)
 {
     hki_remote_of(remote)->tcp.shape = *shape;

@@ -136,6 +136,7 @@ void hki_job_set_state(hki_remote_job *, uint32_t process, hki_reachability);
 /* Marks a process as lost in every communicator that has it now. */
 void hki_job_lose(hki_remote_job *, uint32_t process, uint64_t since_us);
 void hki_remote_record_leave(hki_remote *, uint32_t rank);
+void hki_remote_record_exit(const hki_tcp *, uint64_t token, bool announced, uint8_t code);
 void hki_remote_record_break(const hki_link *);
 
 /* ---- hub.c */
@@ -152,13 +153,15 @@ bool hki_remote_is_blocked(hki_board *, uint32_t rank, uint64_t now_us, bool *is
 
 /* ---- bootstrap_link.c */
 typedef enum hki_bootstrap_end {
-    HKI_BOOTSTRAP_UNNEEDED = 1,
+    HKI_BOOTSTRAP_BROKEN,
+    HKI_BOOTSTRAP_UNNEEDED,
     HKI_BOOTSTRAP_LEFT,
     HKI_BOOTSTRAP_EXITS
 } hki_bootstrap_end;
-/* Says why it closes the connection, if that is still open. Any other end counts as a break. */
+/* Says why it closes the connection, if that is still open. */
 void hki_bootstrap_link_end(hki_remote_process *, hki_bootstrap_end, uint8_t exit_code);
-void hki_bootstrap_link_check(hki_remote_job *, uint32_t process);
+/* Returns once why the process has closed it, and otherwise UNNEEDED. */
+hki_bootstrap_end hki_bootstrap_link_read(hki_remote_process *, uint8_t *exit_code);
 
 /* ---- calls.c */
 /* Sends the calls after `told` on a link. Returns the last one. */
@@ -207,7 +210,6 @@ bool hki_remote_reply_ended(hki_link *, const hki_tcp_comm *failed);
 /* Answers or stores a frame on a control link whose communicator does not exist here. */
 void hki_remote_on_unknown(hki_link *, const hki_frame *, const void *payload);
 void hki_remote_record_report(hki_remote *, const hki_failure_report *);
-void hki_remote_record_exit(const hki_tcp *, uint64_t token, bool announced, uint8_t code);
 /* Sends the RESET frames of ended links that are due by `now_us`; all if that is UINT64_MAX. */
 void hki_remote_send_counts(hki_remote *, uint64_t now_us);
 /* Returns false if the frame is invalid. */

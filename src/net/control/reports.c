@@ -87,18 +87,6 @@ void hki_remote_record_report(hki_remote *c, const hki_failure_report *report)
     c->heard = true;
 }
 
-/* An exit also concerns the communicators that have no link to that process. */
-void hki_remote_record_exit(const hki_tcp *t, uint64_t token, bool announced, uint8_t code)
-{
-    for (const hki_tcp_comm *c = t->comms; c; c = c->next)
-        for (uint32_t r = 0; r < c->shape.ranks; r++) {
-            if (c->peers[r]->token != token) continue;
-            c->peers[r]->exits |= announced;
-            if (announced) c->peers[r]->exit_code = code;
-            c->peers[r]->unannounced |= !announced;
-        }
-}
-
 /* The frames with counts close links, which must not happen while a data link is read. */
 static bool carries_reset(const hki_link *l, const hki_frame *f)
 {

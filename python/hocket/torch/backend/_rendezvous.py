@@ -147,7 +147,7 @@ def is_of_local_launch(store: Any, ranks: int) -> bool:
         isinstance(tcp, dist.TCPStore)
         and get("MASTER_PORT") == str(tcp.port)
         and get("LOCAL_WORLD_SIZE") == get("WORLD_SIZE") == str(ranks)
-        and bool(get("TORCHELASTIC_RUN_ID") or get("HOCKET_LAUNCH"))  # else a script may have guessed
+        and bool(get("TORCHELASTIC_RUN_ID") or get("HOCKET_LAUNCH"))  # not set by a script
     )
 
 
