@@ -54,7 +54,8 @@ def connections(host):
 
 def finished_handshakes(host):
     """Counts the connections that have received more than message 2 of a handshake."""
-    listed = job.run("ss -tiH state established".split(), host=job.emulated(host)).stdout
+    command = "ss -tiH state established sport >= :32768 and dport >= :32768"  # not the bootstrap's
+    listed = job.run(command.split(), host=job.emulated(host)).stdout
     return sum(int(n) > 56 for n in re.findall(r"bytes_received:(\d+)", listed))
 
 
@@ -215,7 +216,8 @@ def test_groups_share_the_connections_that_need_no_data(build):
         script += [f"{rank}:all_reduce size=9 comm={comm}" for rank in (2, 3)] * 2
     with job.Job(job.bootstrap_on(0)) as ranks:
         started = start(ranks, build, range(4), *script, "print done", "await_signal")
-        assert connections(3) == 1
+        job.wait_until(lambda: finished_handshakes(0) == 3)
+        job.wait_until(lambda: connections(3) == 1)  # once the bootstrap's has closed
         resume(ranks)
         job.wait_until(lambda: all("done" in rank.output for rank in started))
         to_peer = f"ss -tH state established dst {testbed.address(2)}"
