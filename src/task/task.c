@@ -534,6 +534,17 @@ bool hki_task_fast_path(hki_tasks *tasks, hki_entry *e, const void *in, void *ou
     return false;
 }
 
+/* No peer needs a token to be read, so taking them in order saves polling all peers. A later call
+ * may need the messages behind one. */
+static bool only_awaits_tokens(const hk_request *t)
+{
+    const hki_plan *p = t->run.program->plan;
+    if (!p->call.decoupling || t->run.program->chunks > 1 || t->seq != t->tasks->seq) return false;
+    for (uint32_t i = t->run.step; i < p->nsteps; i++)
+        if (p->steps[i].kind != HKI_STEP_AWAIT) return false;
+    return true;
+}
+
 void hki_task_pump(hki_tasks *tasks)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
@@ -546,7 +557,8 @@ void hki_task_pump(hki_tasks *tasks)
         const bool was_blocked = t->started && !t->run.event;
         hki_task_run_channel(tasks, c);
         if (was_blocked && ch->head == t && t->run.steps_done == done && !hki_stopped(tasks) &&
-            tasks->executor != HKI_INLINE && !hki_payload_is_pending(t) && !hki_run_ends(&t->run)) {
+            tasks->executor != HKI_INLINE && !hki_payload_is_pending(t) && !hki_run_ends(&t->run) &&
+            !only_awaits_tokens(t)) {
             hki_run_hand_over(&ch->head->run);
             tasks->engine->progress++; /* more may go now: no reason to sleep */
         }

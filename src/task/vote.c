@@ -3,18 +3,7 @@
 
 #include "exec/operands.h"
 #include "os/os.h"
-
-#define GRACE_US 2000
-#define ASSUMED_MB_PER_S 1000
-
-/* Each level of the tree may take the vector's time on a link, and a vote takes a round trip. */
-static uint64_t grace_us(const hki_call *c)
-{
-    const hki_layout *l = c->layout;
-    const uint64_t rate = l && l->slowest_rate ? l->slowest_rate : ASSUMED_MB_PER_S,
-                   round_trip_us = l ? l->latency_ns / 500 : 0;
-    return GRACE_US + hki_log2_ceil(c->ranks) * (hki_choice_bytes(c) / rate + round_trip_us);
-}
+#include "tune/decoupling.h"
 
 void hki_vote_begin(hki_vote *v, const hk_request *t)
 {
@@ -26,7 +15,7 @@ void hki_vote_begin(hki_vote *v, const hk_request *t)
     v->verdict = HKI_NO_VERDICT;
     v->agrees = !lacks_workers && !(t->tasks->flags & HK_TOOL_GLOO_TREE);
     v->has_voted = c->rank == c->root;
-    v->deadline_us = v->has_voted ? hki_now_us() + grace_us(c) : 0;
+    v->deadline_us = v->has_voted ? hki_now_us() + hki_vote_grace_us(c) : 0;
     v->is_over = false;
 }
 

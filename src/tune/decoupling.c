@@ -6,16 +6,64 @@
 #include <string.h>
 
 #define REDUCE_BYTES                                                                               \
-    ((size_t)32 << 10)                /* the shortest chunk; Gloo's limit is below, to 45 ranks    \
-                                       */
-#define TREE_BYTES ((size_t)64 << 10) /* on a link that is not measured */
-#define MIN_TREE_BYTES ((size_t)8 << 10)
+    ((size_t)32 << 10) /* the shortest chunk; Gloo's limit is below, to 45 ranks                   \
+                        */
+#define HOP_US 50      /* of a vote in a LAN, up and down, besides the round trip */
+#define MIN_GRACE_US 2000
+#define MAX_GRACE_US 500000
+#define HOST_OVER_UPLINK 10 /* the ratio of their rates, assumed */
+enum { LOCAL_MB_PER_S = 1000, LAN_MB_PER_S = 250, FAR_MB_PER_S = 12 }; /* if it is not measured */
 
-/* Returns the size up to which the extra bytes of Gloo's tree take less time than a vote. */
-static size_t tree_bytes(const hki_layout *l)
+static uint64_t transfer_us(const hki_call *c)
 {
-    if (!l || !l->slowest_rate || !l->latency_ns) return TREE_BYTES;
-    return hki_max(MIN_TREE_BYTES, (size_t)l->slowest_rate * (l->latency_ns / 500));
+    const hki_layout *l = c->layout;
+    if (!l || l->hosts == 1) return hki_choice_bytes(c) / LOCAL_MB_PER_S;
+    const uint32_t assumed = l->sites || hki_layout_has_high_latency(l) ? FAR_MB_PER_S
+                                                                        : LAN_MB_PER_S;
+    return hki_choice_bytes(c) / (l->slowest_rate ? l->slowest_rate : assumed);
+}
+
+static uint64_t vote_us(const hki_call *c)
+{
+    const uint64_t depth = hki_log2_floor(c->ranks),
+                   round_trip_us = c->layout ? c->layout->latency_ns / 500 : 0;
+    return depth * HOP_US + (c->layout && c->layout->sites ? 1 : depth) * round_trip_us;
+}
+
+/* Returns how many copies Gloo's tree sends over the busiest link of a host or site, less one. */
+static uint32_t extra_copies(const hki_call *c, const hki_layout *sites)
+{
+    const hki_layout *l = c->layout;
+    uint32_t sent[l->hosts], received[l->hosts], most = 1;
+    memset(sent, 0, sizeof sent);
+    memset(received, 0, sizeof received);
+    for (uint32_t r = 0; r < c->ranks; r++) {
+        uint32_t to = l->host[r], from = r == c->root ? to : l->host[hki_gloo_parent(c, r)];
+        if (sites) {
+            to = sites->host[to];
+            from = sites->host[from];
+        }
+        if (from != to) most = (uint32_t)hki_max(most, hki_max(++sent[from], ++received[to]));
+    }
+    return most - 1;
+}
+
+/* Returns how much longer Gloo's tree keeps a link busy than the usual plan does. */
+static uint64_t tree_loss_us(const hki_call *c)
+{
+    const hki_layout *l = c->layout;
+    if (!l || l->hosts == 1) return transfer_us(c);
+    const uint64_t at_hosts_us = extra_copies(c, NULL) * transfer_us(c);
+    if (!l->sites) return at_hosts_us;
+    return hki_max(extra_copies(c, l->sites) * transfer_us(c), at_hosts_us / HOST_OVER_UPLINK);
+}
+
+/* In a loop, the others may still be receiving the call before, which may have taken the tree. */
+uint64_t hki_vote_grace_us(const hki_call *c)
+{
+    if (tree_loss_us(c) <= vote_us(c)) return 0;
+    return MIN_GRACE_US + 4 * vote_us(c) +
+           hki_min(2 * tree_loss_us(c) + 4 * transfer_us(c), MAX_GRACE_US);
 }
 
 static hki_decoupling of_broadcast(const hki_call *c, const hki_algo *usual, size_t message_bytes)
@@ -28,7 +76,7 @@ static hki_decoupling of_broadcast(const hki_call *c, const hki_algo *usual, siz
     /* One step sends to all children, so the slots must hold what a late one does not read. */
     if (bytes > (c->slots - 1) * message_bytes) return HKI_VOTED;
     const bool is_as_fast = !strcmp(usual->name, "binomial") && !hki_layout_hierarchical(l);
-    return is_as_fast || bytes <= tree_bytes(l) ? HKI_PAIRWISE : HKI_VOTED;
+    return is_as_fast || !hki_vote_grace_us(c) ? HKI_PAIRWISE : HKI_VOTED;
 }
 
 hki_decoupling hki_decoupling_of(const hki_call *c, const hki_algo *usual, size_t message_bytes)
