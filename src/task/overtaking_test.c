@@ -178,7 +178,7 @@ static hki_call draw_call(void)
 {
     static const hki_op ops[] = {HKI_BROADCAST, HKI_BROADCAST, HKI_GATHER,
                                  HKI_SCATTER,   HKI_REDUCE,    HKI_ALL_REDUCE};
-    static const size_t counts[] = {0, 1, 3, 9, CHUNK, 3 * CHUNK, LONGEST};
+    static const size_t counts[] = {0, 1, 3, 9, CHUNK, 3 * CHUNK, SLOTS * CHUNK, LONGEST};
     const hki_op op = ops[draw(HKI_COUNT(ops))];
     hki_call c = {.op = op,
                   .ranks = world.ranks,

@@ -74,7 +74,7 @@ static hki_decoupling of_broadcast(const hki_call *c, const hki_algo *usual, siz
     if (!strcmp(usual->name, "direct") && l && l->hosts == c->ranks && bytes <= message_bytes)
         return HKI_BUFFERED;
     /* One step sends to all children, so the slots must hold what a late one does not read. */
-    if (bytes > (c->slots - 1) * message_bytes) return HKI_VOTED;
+    if (bytes > c->slots * (message_bytes / HKI_LINE * HKI_LINE)) return HKI_VOTED;
     const bool is_as_fast = !strcmp(usual->name, "binomial") && !hki_layout_hierarchical(l);
     return is_as_fast || !hki_vote_grace_us(c) ? HKI_PAIRWISE : HKI_VOTED;
 }
