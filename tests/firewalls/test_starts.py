@@ -226,3 +226,27 @@ def test_a_sidecar_accepts_at_an_address_that_leads_nowhere(libsodium, connect_s
     with job.Job() as owner:
         sidecar(owner, 1, connect_s)
         run([0, 1], by_file(hocket, tmp_path), {"HOCKET_LIBSODIUM": libsodium})
+
+
+@isolated
+def test_clients_that_cannot_connect_get_broadcasts_of_any_size(build, tmp_path):
+    hosts(3)
+    load(build, "hocket.torch")
+    import torch
+    import torch.distributed as dist
+
+    import hocket.torch
+
+    for host, other in (1, 2), (2, 1):
+        block(host, f"-s {testbed.address(other)} -p tcp --syn -j REJECT --reject-with tcp-reset")
+
+    def work(rank):
+        hocket.torch.replace("gloo")
+        dist.init_process_group("gloo", f"file://{tmp_path}/store", LIMIT, 3, rank)
+        for count in (1, 25_000, 2_000_000) * 2:
+            dist.broadcast(x := torch.full((count,), float(rank)), 0)
+            assert not x.any()
+            dist.gather(x, [x.clone() for _ in range(3)] if rank == 0 else None, 0)
+        dist.destroy_process_group()
+
+    run([0, 1, 2], work, {"TORCH_GLOO_LAZY_INIT": 1})
