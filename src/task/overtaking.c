@@ -39,8 +39,8 @@ static hki_part_channel find_channel(hki_call_port *p, uint32_t peer, hki_msg *m
              *other = p->part.channel[HKI_WORKER_CHANNEL];
     const hki_go go = home->ops->peek(home, peer, m);
     if (go == HKI_BROKEN) return HKI_USUAL_CHANNEL;
-    const bool overtakes = hki_peer_overtaker(tasks->routes, peer) >=
-                           p->task->seq; /* after the peek */
+    /* Only after the peek does this cover the message that was found. */
+    const bool overtakes = hki_peer_overtaker(tasks->routes, peer) >= p->task->seq;
     if (overtakes) {
         hki_msg moved;
         const hki_go there = other->ops->peek(other, peer, &moved);
@@ -48,8 +48,7 @@ static hki_part_channel find_channel(hki_call_port *p, uint32_t peer, hki_msg *m
         if (there == HKI_BROKEN || (there == HKI_GO && is_of_call(p, &moved)))
             return HKI_WORKER_CHANNEL;
     }
-    /* A call on GPU buffers has other fingerprints, and only a rank without data overtakes in it.
-     */
+    /* A call on GPU buffers has other fingerprints, and only ranks without data overtake. */
     const bool is_certain = p->task->staged || !(overtakes || shares_fifos(p->task));
     return go == HKI_GO && (is_certain || is_of_call(p, m)) ? HKI_USUAL_CHANNEL : HKI_NO_CHANNEL;
 }

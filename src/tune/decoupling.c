@@ -5,10 +5,9 @@
 
 #include <string.h>
 
-#define REDUCE_BYTES                                                                               \
-    ((size_t)32 << 10) /* the shortest chunk; Gloo's limit is below, to 45 ranks                   \
-                        */
-#define HOP_US 50      /* of a vote in a LAN, up and down, besides the round trip */
+/* The shortest chunk of a reduce. With up to 45 ranks, Gloo needs all of them for a longer one. */
+#define REDUCE_BYTES ((size_t)32 << 10)
+#define HOP_US 50 /* of a vote in a LAN, up and down, besides the round trip */
 #define MIN_GRACE_US 2000
 #define MAX_GRACE_US 500000
 #define HOST_OVER_UPLINK 10 /* the ratio of their rates, assumed */
