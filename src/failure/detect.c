@@ -111,7 +111,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
         snprintf(who, sizeof who, "%s", hki_wait_reason_text(hki_payload_wait_reason(t)));
         *late = 0;
     }
-    const uint32_t steps = t->entry ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
+    const uint32_t steps = t->entry ? hki_task_steps(t) : 1;
     char detail[HKI_TEXT];
     if (site && *site->line) /* a training script would take the plan's steps for its own */
         snprintf(detail, sizeof detail, ". This rank called it at %s. Run `hocket why`",

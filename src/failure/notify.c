@@ -345,7 +345,7 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
         c.mine = *t->signature;
         if (t->started && t->entry) {
             c.step = t->run.steps_done;
-            c.steps = t->entry->program.chunks * t->entry->plan.nsteps;
+            c.steps = hki_task_steps(t);
         }
         if (t->issued_us && now_us > t->issued_us)
             c.waited_ms = (uint32_t)((now_us - t->issued_us) / 1000);

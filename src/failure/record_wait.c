@@ -105,7 +105,7 @@ static void describe_wait(hk_status_entry *s, const hk_request *t, uint32_t rank
     s->count = t->signature->count;
     s->bytes = hki_max(t->in_bytes, t->out_bytes);
     s->step = collective && t->started ? t->run.steps_done : 0;
-    s->steps = collective ? t->entry->program.chunks * t->entry->plan.nsteps : 1;
+    s->steps = collective ? hki_task_steps(t) : 1;
     s->waiting_for = rank;
     s->waiting_for_job_rank = is_process ? routes->peers[rank]->job_rank : HK_STATUS_NO_RANK;
     s->since_us = t->issued_us + offset_us;

@@ -118,6 +118,8 @@ void hki_call_port_attach(hki_call_port *p, hk_request *t)
 
 /* ---- Moving a call */
 
+static bool is_on_gpu(const hk_request *t) { return t->staged && !t->staged->host_access; }
+
 /* Its messages must not be behind any that their receiver may leave unread, nor take two channels
  * to one peer. And what a late local rank leaves in the ring would block the calls after it. */
 bool hki_may_send_before_overtaking(const hk_request *t, const hk_request *before)
@@ -132,22 +134,11 @@ bool hki_may_send_before_overtaking(const hk_request *t, const hk_request *befor
     return true;
 }
 
-/* Returns the channel whose first two tasks are the two oldest collectives, or NULL. */
-static hki_channel *channel_of_oldest(hki_tasks *tasks)
-{
-    for (uint32_t c = 0; c < HKI_CHANNELS; c++) {
-        hki_channel *ch = &tasks->channels[c];
-        const hk_request *second = ch->head ? ch->head->queue : NULL,
-                         *other = tasks->channels[!c].head;
-        if (second && second->seq > ch->head->seq && (!other || other->seq > second->seq))
-            return ch;
-    }
-    return NULL;
-}
-
-static bool is_stuck(hki_tasks *tasks, const hki_channel *ch)
+static bool is_oldest_stuck(hki_tasks *tasks)
 {
     hki_overtaking *o = &tasks->overtaking;
+    const hki_channel *ch = tasks->channels;
+    if (!ch[0].head || (ch[1].head && ch[1].head->seq < ch[0].head->seq)) ch++;
     const hk_request *t = ch->head;
     if (t->started && t->entry->tree && ch->vote.verdict == HKI_ALL_ENTERED) return false;
     const uint32_t steps = t->started ? t->run.steps_done : 0;
@@ -163,11 +154,15 @@ static bool is_stuck(hki_tasks *tasks, const hki_channel *ch)
     return false;
 }
 
-static void move(hki_tasks *tasks, hki_channel *from, hk_request *t)
+static void move(hki_tasks *tasks, hk_request *t)
 {
+    hki_channel *from = &tasks->channels[t->channel];
+    hk_request *before = from->head;
+    while (before->queue != t)
+        before = before->queue;
     if (t->entry->program.chunks) atomic_store(&tasks->routes->bulletin->overtaker, t->seq);
-    from->head->queue = t->queue;
-    if (from->tail == t) from->tail = from->head;
+    before->queue = t->queue;
+    if (from->tail == t) from->tail = before;
     if (from->ahead == t) from->ahead = NULL;
     tasks->overtaking.home = t->transit ? HKI_BULK_CHANNEL : t->channel;
     tasks->in_transit -= t->transit != HKI_ONE_CHANNEL;
@@ -183,19 +178,28 @@ static void move(hki_tasks *tasks, hki_channel *from, hk_request *t)
     t->run.steps_done = sent.steps_done;
 }
 
+static bool waits_to_overtake(const hk_request *t)
+{
+    return t->kind == HKI_TASK_COLLECTIVE && t != t->tasks->channels[t->channel].head &&
+           hki_may_overtake(t->tasks, t->entry) && !is_on_gpu(t);
+}
+
+/* Only the oldest such call moves, so that each rank sends there in the order of the calls. */
 void hki_overtake(hki_tasks *tasks)
 {
-    if (hki_stopped(tasks) || tasks->channels[HKI_OVERTAKING_CHANNEL].head) return;
-    hki_channel *ch = channel_of_oldest(tasks);
-    hk_request *t = ch ? ch->head->queue : NULL;
-    if (t && hki_may_overtake(tasks, t->entry) && (!t->staged || t->staged->host_access) &&
-        is_stuck(tasks, ch) && hki_task_clear(t))
-        move(tasks, ch, t);
+    const hki_channel *ch = tasks->channels;
+    if (hki_stopped(tasks) || ch[HKI_OVERTAKING_CHANNEL].head ||
+        (ch[0].head == ch[0].tail && ch[1].head == ch[1].tail) ||
+        tasks->overtaking.newest <= hki_tasks_finished(tasks) || !is_oldest_stuck(tasks))
+        return;
+    hk_request *t = tasks->first;
+    while (t && !waits_to_overtake(t))
+        t = t->next;
+    if (t && hki_task_clear(t)) move(tasks, t);
 }
 
 /* Such a call needs all ranks, so the earlier one cannot be stuck while it could finish. */
 bool hki_awaits_overtaker(const hk_request *t)
 {
-    const bool is_on_gpu = t->staged && !t->staged->host_access;
-    return shares_fifos(t) && (!hki_may_overtake(t->tasks, t->entry) || is_on_gpu);
+    return shares_fifos(t) && (!hki_may_overtake(t->tasks, t->entry) || is_on_gpu(t));
 }

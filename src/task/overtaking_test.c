@@ -47,14 +47,16 @@ static bool can_finish(uint32_t rank, uint32_t i)
     return c->op == HKI_BROADCAST ? has_data(c, i, rank) : started[rank][i];
 }
 
-/* Two threads take the calls in order. */
+static bool is_sum(uint32_t i) { return calls[i].op == HKI_ALL_REDUCE && calls[i].count; }
+
+/* Two threads take the calls in order. Consecutive sums count as one coalesced call. */
 static void run_gloo(void)
 {
     for (uint32_t i = 0; i < CALLS; i++) {
         for (uint32_t r = 0; r < world.ranks; r++) {
             uint32_t pending = 0;
             for (uint32_t k = 0; k < i; k++)
-                pending += !finished[r][k];
+                pending += !finished[r][k] && !(k + 1 < i && is_sum(k) && is_sum(k + 1));
             started[r][i] = i < issued[r] && pending < 2;
         }
         for (uint32_t r = 0; r < world.ranks; r++)
@@ -204,7 +206,7 @@ static void finishes_what_gloo_finishes(void **state)
         random_state = seed;
         open_world(seed);
         for (uint32_t i = 0; i < CALLS; i++)
-            calls[i] = draw_call();
+            calls[i] = i && is_sum(i - 1) && draw(2) ? calls[i - 1] : draw_call();
         for (uint32_t left = world.ranks * CALLS; left;) {
             const uint32_t late = draw(world.ranks);
             for (uint32_t r = 0; r < world.ranks; r++)

@@ -90,4 +90,13 @@ static inline const hki_program *hki_task_program(const hk_request *t)
     return &t->entry->rounds[t->transit - HKI_FIRST_ROUND].program;
 }
 
+/* Returns a collective's number of steps, for reports. */
+static inline uint32_t hki_task_steps(const hk_request *t)
+{
+    const hki_round *tree = t->entry->tree;
+    const bool took_tree = tree && t->started && t->run.program == &tree->program;
+    const hki_program *g = took_tree ? &tree->program : &t->entry->program;
+    return g->chunks * g->plan->nsteps;
+}
+
 #endif

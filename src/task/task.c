@@ -95,6 +95,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
                    ? hki_signature_fingerprint(tasks->cache.uid, t->signature)
                    : t->entry->fingerprint);
         if (HKI_UNLIKELY(tasks->routes->shape.latency_ns)) hki_channel_choose(t);
+        if (hki_may_overtake(tasks, t->entry)) tasks->overtaking.newest = t->seq;
     } else if (t->kind != HKI_TASK_GROUP) {
         hki_task_number_p2p(tasks, t);
     }

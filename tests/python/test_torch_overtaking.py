@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Failures in Gloo's place, beside a call that has passed a pending one."""
+"""In Gloo's place, calls pass a pending one, and failures beside them still show."""
 
 import os
+import re
+from datetime import timedelta
 
 import pytest
 
@@ -9,7 +11,7 @@ torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 import ranks as launcher  # noqa: E402
-from contract import run_on_backend, start  # noqa: E402
+from contract import both_backends, run_on_backend, start  # noqa: E402
 
 import hocket  # noqa: E402
 
@@ -65,3 +67,40 @@ def late_rank_dies(rank, ranks, place, backend, transport):
 @transports
 def test_the_death_of_the_late_rank_fails_what_waits_for_it(tmp_path, transport):
     run_on_backend(RANKS, tmp_path, late_rank_dies, "native", transport, lost=(LATE,))
+
+
+def behind_a_coalesced_call(rank, ranks, place, backend):
+    """Rank 2 needs neither rank 3 nor its parent for the broadcast."""
+    group = start(rank, ranks, place, "gloo", backend)
+    if rank == 3:
+        launcher.wait_until(place)
+    tensors = [torch.ones(count) for count in (5, LARGE, LARGE, LARGE)]
+    summing = group.allreduce_coalesced(tensors)
+    dist.broadcast(x := torch.full((20,), float(rank)), 0)
+    if rank == 2:
+        launcher.say(place)
+    summing.wait()
+    assert not x.any() and all(tensor.eq(ranks).all() for tensor in tensors)
+
+
+@both_backends
+def test_a_coalesced_call_counts_as_one(tmp_path, backend):
+    run_on_backend(4, tmp_path, behind_a_coalesced_call, backend)
+
+
+def broadcast_times_out(rank, ranks, place, backend):
+    group = start(rank, ranks, place, "gloo", backend)
+    if rank == LATE:
+        return launcher.wait_until(place)
+    if rank == 1:
+        return dist.broadcast(torch.ones(LARGE), 0)
+    group.set_timeout(timedelta(seconds=1))
+    with pytest.raises(hocket.Timeout, match=f"for rank {LATE}") as error:
+        dist.broadcast(torch.ones(LARGE), 0)
+    launcher.say(place)
+    done, steps = re.search(r"(\d+) of (\d+) steps", str(error.value)).groups()
+    assert int(done) < int(steps)
+
+
+def test_a_timeout_counts_the_steps_of_the_tree(tmp_path):
+    run_on_backend(RANKS, tmp_path, broadcast_times_out, "native")
