@@ -6,6 +6,7 @@
 #include "plan/reduction.h"
 #include "sim/world.h"
 #include "test.h"
+#include "tune/decoupling.h"
 
 enum { RANKS = HKI_WORLD_RANKS, CALLS = 10, SLOTS = 8, SLOT_BYTES = 4096, HISTORIES = 300 };
 enum { CHUNK = SLOT_BYTES / sizeof(int32_t), LONGEST = 20 * CHUNK };
@@ -224,8 +225,20 @@ static void finishes_what_gloo_finishes(void **state)
     assert_true(overtaking > HISTORIES / 4);
 }
 
+static void a_rank_that_is_always_late_is_rarely_awaited(void **state)
+{
+    const hki_call c = {.op = HKI_BROADCAST, .ranks = 4, .dtype = HK_I32, .count = 1 << 24};
+    const uint64_t first_us = hki_vote_grace_us(&c, 0);
+    uint32_t long_waits = 0;
+    for (uint32_t failures = 100; failures < 1100; failures++)
+        long_waits += hki_vote_grace_us(&c, failures) > first_us / 10;
+    assert_in_range(long_waits, 5, 20);
+}
+
 int main(void)
 {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(finishes_what_gloo_finishes)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(finishes_what_gloo_finishes),
+        cmocka_unit_test(a_rank_that_is_always_late_is_rarely_awaited)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

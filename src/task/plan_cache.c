@@ -111,6 +111,7 @@ static bool build_tree(hki_entry *e, hki_call c)
 {
     if (e->decoupling != HKI_VOTED) return true;
     c.decoupling = HKI_VOTED;
+    e->failed_votes = 0;
     hki_round *r = e->tree = hki_alloc(sizeof *e->tree);
     return r && !hki_algo_plan(hki_decoupled_algo(&c), &c, &r->plan) &&
            !hki_plan_hazards(&r->plan) &&

@@ -44,7 +44,8 @@ typedef struct hki_entry {
     hki_round *rounds; /* two, or NULL */
     const hki_algo *usual; /* `algo`, unless the plan is decoupled */
     hki_decoupling decoupling;
-    hki_round *tree; /* with HKI_VOTED, what runs if a rank is late */
+    hki_round *tree;       /* with HKI_VOTED, what runs if a rank is late */
+    uint32_t failed_votes; /* in a row, on the root */
     hki_signature signature;
     uint64_t seed, fingerprint; /* of the signature; without sequence */
     /* Unique in the communicator, and new after each build or resize: tells a changed entry from

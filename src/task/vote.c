@@ -15,7 +15,7 @@ void hki_vote_begin(hki_vote *v, const hk_request *t)
     v->verdict = HKI_NO_VERDICT;
     v->agrees = !lacks_workers && !(t->tasks->flags & HK_TOOL_GLOO_TREE);
     v->has_voted = c->rank == c->root;
-    v->deadline_us = v->has_voted ? hki_now_us() + hki_vote_grace_us(c) : 0;
+    v->deadline_us = v->has_voted ? hki_now_us() + hki_vote_grace_us(c, t->entry->failed_votes) : 0;
     v->is_over = false;
 }
 
@@ -67,6 +67,7 @@ static hki_go decide(hki_vote *v, const hk_request *t)
         return HKI_NOT_YET;
     }
     v->verdict = v->agrees && !v->unheard ? HKI_ALL_ENTERED : HKI_SOME_LATE;
+    t->entry->failed_votes = v->verdict == HKI_SOME_LATE ? t->entry->failed_votes + 1 : 0;
     return HKI_GO;
 }
 

@@ -10,6 +10,7 @@
 #define HOP_US 50 /* of a vote in a LAN, up and down, besides the round trip */
 #define MIN_GRACE_US 2000
 #define MAX_GRACE_US 500000
+#define RETRY_CALLS 64
 #define HOST_OVER_UPLINK 10 /* the ratio of their rates, assumed */
 enum { LOCAL_MB_PER_S = 1000, LAN_MB_PER_S = 250, FAR_MB_PER_S = 12 }; /* if it is not measured */
 
@@ -57,12 +58,14 @@ static uint64_t tree_loss_us(const hki_call *c)
     return hki_max(extra_copies(c, l->sites) * transfer_us(c), at_hosts_us / HOST_OVER_UPLINK);
 }
 
-/* In a loop, the others may still be receiving the call before, which may have taken the tree. */
-uint64_t hki_vote_grace_us(const hki_call *c)
+/* In a loop, the others may still be receiving the call before, which may have taken the tree. But
+ * a rank that is late each time may be waiting for this very call, so a long wait becomes rare. */
+uint64_t hki_vote_grace_us(const hki_call *c, uint32_t failures)
 {
     if (tree_loss_us(c) <= vote_us(c)) return 0;
-    return MIN_GRACE_US + 4 * vote_us(c) +
-           hki_min(2 * tree_loss_us(c) + 4 * transfer_us(c), MAX_GRACE_US);
+    const uint64_t least_us = MIN_GRACE_US + 4 * vote_us(c);
+    if (failures > 1 && failures != 4 && failures % RETRY_CALLS) return least_us;
+    return least_us + hki_min(2 * tree_loss_us(c) + 4 * transfer_us(c), MAX_GRACE_US);
 }
 
 static hki_decoupling of_broadcast(const hki_call *c, const hki_algo *usual, size_t message_bytes)
@@ -75,7 +78,7 @@ static hki_decoupling of_broadcast(const hki_call *c, const hki_algo *usual, siz
     /* One step sends to all children, so the slots must hold what a late one does not read. */
     if (bytes > c->slots * (message_bytes / HKI_LINE * HKI_LINE)) return HKI_VOTED;
     const bool is_as_fast = !strcmp(usual->name, "binomial") && !hki_layout_hierarchical(l);
-    return is_as_fast || !hki_vote_grace_us(c) ? HKI_PAIRWISE : HKI_VOTED;
+    return is_as_fast || !hki_vote_grace_us(c, 0) ? HKI_PAIRWISE : HKI_VOTED;
 }
 
 hki_decoupling hki_decoupling_of(const hki_call *c, const hki_algo *usual, size_t message_bytes)

@@ -11,8 +11,9 @@
 /* `usual` is the call's algorithm otherwise, and `message_bytes` the length of its messages. With
  * HKI_VOTED, the call runs `usual` if all ranks have entered it. */
 hki_decoupling hki_decoupling_of(const hki_call *, const hki_algo *usual, size_t message_bytes);
-/* Returns how long the root of a broadcast should wait for all votes; 0 if they gain nothing. */
-uint64_t hki_vote_grace_us(const hki_call *);
+/* Returns how long the root of a broadcast should wait for all votes; 0 if they gain nothing.
+ * `failures` counts the last such calls in a row that had a late rank. */
+uint64_t hki_vote_grace_us(const hki_call *, uint32_t failures);
 /* Returns the algorithm of a call whose `decoupling` is set. */
 const hki_algo *hki_decoupled_algo(const hki_call *);
 
