@@ -59,6 +59,14 @@ void hki_channel_transfer(hk_request *t)
     hki_task_enqueue(t->tasks, t);
 }
 
+uint64_t hki_tasks_finished(const hki_tasks *tasks)
+{
+    uint64_t seq = tasks->seq;
+    for (uint32_t c = 0; c < HKI_QUEUES; c++)
+        if (tasks->channels[c].head) seq = hki_min(seq, tasks->channels[c].head->seq - 1);
+    return seq;
+}
+
 bool hki_store_grow(hki_store *store, size_t bytes)
 {
     if (bytes <= store->bytes) return true;

@@ -176,14 +176,6 @@ static void start(hki_tasks *tasks, hk_request *t)
     if (tasks->executor == HKI_EVENT) hki_run_hand_over(&t->run);
 }
 
-uint64_t hki_tasks_finished(const hki_tasks *tasks)
-{
-    uint64_t seq = tasks->seq;
-    for (uint32_t c = 0; c < HKI_QUEUES; c++)
-        if (tasks->channels[c].head) seq = hki_min(seq, tasks->channels[c].head->seq - 1);
-    return seq;
-}
-
 static void show_finished(hki_tasks *tasks, uint64_t seq)
 {
     hki_bulletin *bulletin = tasks->routes->bulletin; /* there others look if this rank has died */
@@ -369,28 +361,8 @@ static void send_ahead(hki_tasks *tasks, hki_channel *ch)
 
 static inline hki_run_state run_steps(hk_request *t)
 {
-    hki_channel *ch = &t->tasks->channels[t->channel];
-    const uint32_t before = t->run.steps_done;
-    if (t->queue && !t->staged) send_ahead(t->tasks, ch);
-    const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
-    if (t->run.steps_done != before) t->tasks->engine->progress++;
-    return state;
-}
-
-hki_run_state hki_task_run(hk_request *t)
-{
-    if (HKI_LIKELY(!t->entry->decoupling)) return run_steps(t);
-    hki_channel *ch = &t->tasks->channels[t->channel];
-    if (t->run.port != &ch->port.part.port) {
-        hki_call_port_attach(&ch->port, t);
-        if (t->entry->tree) hki_vote_begin(&ch->vote, t);
-    }
-    if (!t->entry->tree) return run_steps(t);
-    const hki_run_state voting = hki_vote_run(&ch->vote, t);
-    if (voting != HKI_RUN_DONE) return voting;
-    if (t->is_split) return hki_parallel_run(t);
-    const hki_run_state state = run_steps(t);
-    return state == HKI_RUN_DONE ? hki_vote_collect(&ch->vote, t) : state;
+    if (t->queue) send_ahead(t->tasks, &t->tasks->channels[t->channel]);
+    return hki_task_run_steps(t);
 }
 
 static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
@@ -409,7 +381,8 @@ static inline hki_run_state run_head(hki_tasks *tasks, hki_channel *ch)
         start(tasks, t);
         if (HKI_UNLIKELY(t->entry->may_split) && !t->entry->tree) hki_parallel_start(t);
     }
-    return HKI_UNLIKELY(t->is_split) ? hki_parallel_run(t) : hki_task_run(t);
+    if (HKI_UNLIKELY(t->is_split)) return hki_parallel_run(t);
+    return t->entry->decoupling ? hki_decoupled_run(t, run_steps) : run_steps(t);
 }
 
 void hki_task_run_channel(hki_tasks *tasks, uint32_t channel)

@@ -198,8 +198,13 @@ static inline bool hki_may_overtake(const hki_tasks *tasks, const hki_entry *e)
 {
     return e->decoupling || (!e->program.chunks && tasks->flags & HK_TOOL_GLOO_WAITS);
 }
-/* Continues the run of a channel's head, which has begun. */
-hki_run_state hki_task_run(hk_request *);
+static inline hki_run_state hki_task_run_steps(hk_request *t)
+{
+    const uint32_t before = t->run.steps_done;
+    const hki_run_state state = t->run.event ? hki_run_event(&t->run) : hki_run_inline(&t->run);
+    if (t->run.steps_done != before) t->tasks->engine->progress++;
+    return state;
+}
 
 static inline bool hki_is_broken(const hki_tasks *tasks) { return tasks->health == HKI_ALL_FAILED; }
 /* Returns whether at least its collectives have failed. */

@@ -5,7 +5,7 @@
 #include "os/os.h"
 #include "tune/decoupling.h"
 
-void hki_vote_begin(hki_vote *v, const hk_request *t)
+static void begin_vote(hki_vote *v, const hk_request *t)
 {
     const hki_call *c = &t->entry->plan.call;
     const uint32_t n = hki_gloo_children(c, v->children);
@@ -47,7 +47,8 @@ static hki_go put_byte(hk_request *t, uint32_t peer, bool value)
     return HKI_GO;
 }
 
-hki_run_state hki_vote_collect(hki_vote *v, hk_request *t)
+/* Takes the votes that have arrived. Returns HKI_RUN_DONE once all children have voted. */
+static hki_run_state collect(hki_vote *v, hk_request *t)
 {
     for (uint32_t left = v->unheard; left; left &= left - 1) {
         const int k = __builtin_ctz(left);
@@ -87,10 +88,11 @@ static hki_go ask_parent(hki_vote *v, hk_request *t, uint32_t parent)
     return ask_parent(v, t, parent);
 }
 
-hki_run_state hki_vote_run(hki_vote *v, hk_request *t)
+/* Returns HKI_RUN_DONE once the task may run its steps. */
+static hki_run_state run_vote(hki_vote *v, hk_request *t)
 {
     const hki_call *c = &t->entry->plan.call;
-    if (hki_vote_collect(v, t) == HKI_RUN_FAILED) return HKI_RUN_FAILED;
+    if (collect(v, t) == HKI_RUN_FAILED) return HKI_RUN_FAILED;
     if (v->is_over) return HKI_RUN_DONE;
     hki_go go = c->rank != c->root ? ask_parent(v, t, hki_gloo_parent(c, c->rank))
                 : v->verdict       ? HKI_GO
@@ -108,4 +110,19 @@ hki_run_state hki_vote_run(hki_vote *v, hk_request *t)
         hki_parallel_start(t);
     }
     return HKI_RUN_DONE;
+}
+
+hki_run_state hki_decoupled_run(hk_request *t, hki_run_state (*run_steps)(hk_request *))
+{
+    hki_channel *ch = &t->tasks->channels[t->channel];
+    if (t->run.port != &ch->port.part.port) {
+        hki_call_port_attach(&ch->port, t);
+        if (t->entry->tree) begin_vote(&ch->vote, t);
+    }
+    if (!t->entry->tree) return run_steps(t);
+    const hki_run_state voting = run_vote(&ch->vote, t);
+    if (voting != HKI_RUN_DONE) return voting;
+    if (t->is_split) return hki_parallel_run(t);
+    const hki_run_state state = run_steps(t);
+    return state == HKI_RUN_DONE ? collect(&ch->vote, t) : state;
 }

@@ -29,11 +29,8 @@ typedef struct hki_vote {
     bool is_over;   /* the run has its plan */
 } hki_vote;
 
-/* For a task whose run has begun on an hki_call_port, and has done no step. */
-void hki_vote_begin(hki_vote *, const struct hk_request *);
-/* Returns HKI_RUN_DONE once the task may run its steps. Call it before each attempt to. */
-hki_run_state hki_vote_run(hki_vote *, struct hk_request *);
-/* Takes the votes that have arrived. Returns HKI_RUN_DONE once all children have voted. */
-hki_run_state hki_vote_collect(hki_vote *, struct hk_request *);
+/* Continues the run of a channel's decoupled head, on an hki_call_port and after any vote. */
+hki_run_state hki_decoupled_run(struct hk_request *,
+                                hki_run_state (*run_steps)(struct hk_request *));
 
 #endif

@@ -301,7 +301,8 @@ hki_run_state hki_staging_run(hk_request *t)
         if (hki_stopped(tasks)) break;
         if (w->retired == w->total) return HKI_RUN_DONE;
         if (!w->running && !begin_next_run(t)) break;
-        const hki_run_state state = hki_task_run(t);
+        const hki_run_state state = t->entry->decoupling ? hki_decoupled_run(t, hki_task_run_steps)
+                                                         : hki_task_run_steps(t);
         if (state != HKI_RUN_DONE) return state;
         w->running = false;
         if (!w->compares && !copy_window(t, w->ran++, HKI_TO_DEVICE)) break;
