@@ -398,6 +398,13 @@ static void explain(const hki_rendezvous_address *p, int error, uint32_t other,
                  p->host);
         return;
     }
+    if (error == -ECONNRESET) {
+        snprintf(text, HKI_RENDEZVOUS_TEXT,
+                 "no answer from %.70s, which closes each connection: behind a proxy, check that "
+                 "rank 0 has started. Otherwise check that it has this version of hocket",
+                 p->shown);
+        return;
+    }
     if (*p->host && !hki_address_is_numeric(p->host))
         snprintf(means, sizeof means, "%.45s%s: ", p->ip[0],
                  hki_address_is_local(p->ip[0]) ? ", this host itself" : "");
@@ -481,6 +488,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         const uint64_t now = hki_now_us();
         if (hki_absence_lasts(&absence, p, now, text)) return r;
         if (now > round_us + d.answer_us) d.answer_us *= 2;
+        if (closed_us && now >= deadline_us) r = -ECONNRESET; /* the last attempt was cut short */
         closed_us = r != -ECONNRESET ? 0 : closed_us ? closed_us : now;
         const bool gone = closed_us
                               ? now >= closed_us + HKI_RENDEZVOUS_CLOSED_US
