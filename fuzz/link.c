@@ -23,7 +23,7 @@ static int connect_to(hki_tcp *t)
 }
 
 /* The end of a process whose communicator has three ranks; this one is rank 0. */
-static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
+static void serve(const uint8_t *bytes, size_t n, bool authenticates)
 {
     char error[160];
     hki_bulletin bulletin;
@@ -38,7 +38,8 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
                              .slots = 2,
                              .slot_bytes = SLOT_BYTES};
     const int epoll = hki_epoll();
-    hki_job *job = hki_job_new(sodium, NULL, job_key, true);
+    hki_job *job = hki_job_new(job_key, true);
+    if (job && authenticates) hki_job_secure(job, HKI_NO_CIPHER);
     hki_end *end = hki_control_plane.open(epoll, PROCESS, 0, true, error);
     MUST(job && end);
     end->jobs = job;
@@ -54,7 +55,7 @@ static void serve(const uint8_t *bytes, size_t n, const hki_sodium *sodium)
     hki_sock_write(fd, bytes, n);
     for (int k = 0; k < 4; k++)
         hki_control_plane.progress(end);
-    MUST(!sodium || !t->links);
+    MUST(!authenticates || !t->links);
     hki_port *port = hki_tcp_port(board->context, 0);
     MUST(port);
     for (hki_msg m; port->ops->peek(port, 1, &m) == HKI_GO; port->ops->release(port, 1))
@@ -84,7 +85,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     const size_t n = hki_min(size, ROOM);
     if (!n) return 0;
     memcpy(bytes + HKI_HELLO, data, n);
-    if (hki_sodium_get()) serve(data, n, hki_sodium_get());
+    MUST(hki_crypto_load());
+    serve(data, n, true);
     hki_frame_pack(&(hki_frame){0}, usual);
     for (size_t at = HKI_HELLO; at + HKI_FRAME_HEAD <= HKI_HELLO + n;) {
         uint8_t *head = bytes + at;
@@ -96,7 +98,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     }
     for (size_t i = 0; i < HKI_COUNT(hellos); i++) {
         hki_hello_pack(&hellos[i], bytes);
-        serve(bytes, HKI_HELLO + n, NULL);
+        serve(bytes, HKI_HELLO + n, false);
     }
     return 0;
 }

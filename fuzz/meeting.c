@@ -53,9 +53,13 @@ static void meet(const uint8_t *data, size_t size, bool good_head)
 }
 
 /* needed: the host must prove that it knows the secret, which chance cannot. */
-static void prove(const uint8_t *data, size_t size, const hki_sodium *sodium, bool needed)
+static void prove(const uint8_t *data, size_t size, bool has_crypto, bool needed)
 {
-    const hki_proof proof = {.sodium = sodium, .file = needed, .known = needed, .key = {1}};
+    hki_proof proof = {.security = needed ? HKI_DEFAULT : HKI_SECURITY_OFF,
+                       .has_crypto = has_crypto,
+                       .file = needed ? HKI_USER_SECRET : HKI_NO_SECRET,
+                       .known = needed,
+                       .key = {1}};
     char text[HKI_RENDEZVOUS_TEXT] = "";
     uint8_t part[BLOB];
     hki_stream stream;
@@ -65,7 +69,7 @@ static void prove(const uint8_t *data, size_t size, const hki_sodium *sodium, bo
     shutdown(fd[1], SHUT_WR);
     const hki_dial_limits limits = {idle, UINT64_MAX, UINT64_MAX};
     const int r = hki_stream_dial(&stream, fd[0], &proof, &limits, text);
-    MUST(memchr(text, 0, sizeof text) && (r != -EPROTO || *text));
+    MUST(memchr(text, 0, sizeof text) && ((r != -EPROTO && r != -EKEYREJECTED) || *text));
     MUST(!needed || r);
     if (!r) hki_stream_read_full(&stream, part, sizeof part, idle, UINT64_MAX);
     hki_stream_close(&stream);
@@ -96,13 +100,13 @@ static void identify(const uint8_t *data, size_t size, bool good_head)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    const hki_sodium *sodium = hki_sodium_get();
+    MUST(hki_crypto_load());
     if (!size) return 0;
     identify(data, size, false);
     identify(data, size, true);
     meet(data, size, false);
     meet(data, size, true);
-    prove(data, size, sodium, false);
-    prove(data, size, sodium, true);
+    prove(data, size, true, false);
+    prove(data, size, true, true);
     return 0;
 }

@@ -10,7 +10,7 @@
 static const uint8_t key[HKI_KEY] = {1}, secret[HKI_KEY] = {2}, other[HKI_KEY] = {3};
 
 /* The input as message 1, as message 2 and as message 3. */
-static void exchange(const hki_sodium *sodium, const uint8_t *data, size_t size)
+static void exchange(const uint8_t *data, size_t size)
 {
     uint8_t one[HKI_NOISE_1] = {0}, two[HKI_NOISE_2] = {0}, three[HKI_NOISE_3] = {0};
     uint8_t sent[HKI_NOISE_1], answered[HKI_NOISE_2], proof[HKI_NOISE_3], answer[HKI_NOISE_ANSWER];
@@ -19,24 +19,24 @@ static void exchange(const hki_sodium *sodium, const uint8_t *data, size_t size)
     memcpy(one, data, hki_min(size, sizeof one));
     memcpy(two, data, hki_min(size, sizeof two));
     memcpy(three, data, hki_min(size, sizeof three));
-    MUST(!hki_noise_hear(&listener, sodium, key, one));
+    MUST(!hki_noise_hear(&listener, key, one));
     /* The input is the hello of a rank that knows the key. */
-    hki_noise_dial(&dialer, sodium, key, secret, one, sent);
-    MUST(hki_noise_hear(&listener, sodium, key, sent));
+    hki_noise_dial(&dialer, key, secret, one, sent);
+    MUST(hki_noise_hear(&listener, key, sent));
     MUST(hki_noise_answer(&listener, other, one, answered, &theirs));
-    MUST(!hki_noise_admit(sodium, &theirs, three));
+    MUST(!hki_noise_admit(&theirs, three));
     hki_noise copy = dialer;
     MUST(!hki_noise_finish(&copy, two, answer, proof, &ours));
     MUST(hki_noise_finish(&dialer, answered, answer, proof, &ours));
-    MUST(!memcmp(answer, one, sizeof answer) && hki_noise_admit(sodium, &theirs, proof));
+    MUST(!memcmp(answer, one, sizeof answer) && hki_noise_admit(&theirs, proof));
 }
 
 static void keep_socket(hki_pending *p, bool keeps_fd) {}
 
 /* The input arrives on a socket: where ranks meet, and as records of a link that is encrypted. */
-static void arrive(const hki_sodium *sodium, const uint8_t *data, size_t size)
+static void arrive(const uint8_t *data, size_t size)
 {
-    const hki_proof proof = {.sodium = sodium, .file = true, .known = true, .key = {1}};
+    hki_proof proof = {.has_crypto = true, .file = HKI_USER_SECRET, .known = true, .key = {1}};
     const hki_noise_keys keys = {{1}, {2}};
     uint8_t text[256];
     int fd[2];
@@ -49,13 +49,13 @@ static void arrive(const hki_sodium *sodium, const uint8_t *data, size_t size)
     hki_sock_write(fd[1], data, size);
     MUST(hki_stream_accept(&stream, pending, &proof, refusal) != HKI_READ_ALL);
     hki_acceptor_free(acceptor);
-    stream = (hki_stream){.fd = fd[0], .seal = hki_seal_new_small(sodium, &keys)};
+    stream = (hki_stream){.fd = fd[0], .seal = hki_seal_new_small(&keys)};
     MUST(stream.seal);
     hki_sock_write(fd[1], data, size);
     MUST(hki_stream_read(&stream, text, sizeof text) != HKI_READ_ALL);
     while (hki_sock_read(fd[0], text, sizeof text) > 0) {
     }
-    hki_seal *seal = hki_seal_new(sodium, &sodium->chacha, &keys);
+    hki_seal *seal = hki_seal_new(HKI_CHACHA, &keys);
     hki_sock_write(fd[1], data, size);
     MUST(!seal || hki_seal_read(seal, fd[0], text, sizeof text) <= 0);
     hki_seal_free(seal);
@@ -76,10 +76,10 @@ static void read_id(const uint8_t *data, size_t size)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    const hki_sodium *sodium = hki_sodium_get();
+    MUST(hki_crypto_load());
     if (!size) return 0;
-    if (sodium) exchange(sodium, data, size);
-    if (sodium) arrive(sodium, data, size);
+    exchange(data, size);
+    arrive(data, size);
     read_id(data, size);
     return 0;
 }

@@ -78,6 +78,14 @@ def has_port(made: bytes) -> bool:
     return any(made[4:6])
 
 
+def without_secret(made: bytes) -> bytes:
+    """Returns an id for which other hosts need the secret file.
+
+    Whoever reaches a store can read and replace the id in it. So each rank calls this.
+    """
+    return made[:-32] + bytes(32)
+
+
 def meet(
     create: Callable[[int], int],
     errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS,
@@ -157,6 +165,10 @@ class _File:
             return b""
 
 
+def _create_through(store: Any, rank: int, ranks: int, made: bytes, settings: Config) -> Handle:
+    return create(rank, ranks, made if isinstance(store, _File) else without_secret(made), settings)
+
+
 def _join(rank: int, ranks: int, store: Any, settings: Config, seconds: float) -> Handle:
     """Meets rank 0 at the id that it puts into the store.
 
@@ -168,7 +180,7 @@ def _join(rank: int, ranks: int, store: Any, settings: Config, seconds: float) -
         made = bytes(store.get("hocket/id"))
         if made != old and len(made) == ctypes.sizeof(Id):
             try:
-                return create(rank, ranks, made, settings)
+                return _create_through(store, rank, ranks, made, settings)
             except _errors.PeerLost:
                 old = made
         if _clock.now() > end:
@@ -200,6 +212,7 @@ def init(
     torchrun, mpirun, srun. Otherwise give all of ``rank``, ``ranks`` and, for more than one rank,
     ``store``: a path that all ranks see, best a new one for each job, or an object with
     ``set(key, bytes)`` and a ``get(key)`` that waits for the key (a torch.distributed store).
+    With such an object, several hosts need the secret file.
 
     ``timeout``: seconds, the limit of each operation (default 300); ``init_timeout``: of the
     rendezvous (30); ``heartbeat_timeout``: after which a silent rank fails its peers (0: off).
@@ -234,7 +247,7 @@ def init(
     if store is not None:
         store.set("hocket/id", made)
     try:
-        return Comm(create(rank, ranks, made, settings))
+        return Comm(_create_through(store, rank, ranks, made, settings))
     finally:
         if isinstance(store, _File):
             with contextlib.suppress(FileNotFoundError):

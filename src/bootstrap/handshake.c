@@ -40,8 +40,8 @@ bool hki_handshake_read_head(const uint8_t p[HKI_HANDSHAKE_HEAD], hki_handshake_
 
 static const char *releases_with(unsigned version)
 {
-    static const char *const releases[] = {"unknown", "0.1",        "0.2",
-                                           "0.3",     "0.4 to 0.8", "0.9 or later"};
+    static const char *const releases[] = {"unknown",    "0.1", "0.2",          "0.3",
+                                           "0.4 to 0.8", "0.9", "0.10 or later"};
     _Static_assert(HKI_COUNT(releases) == HKI_HANDSHAKE_VERSION + 1, "one for each version");
     return releases[version < HKI_COUNT(releases) ? version : 0];
 }
@@ -99,8 +99,8 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
  * 488  128  CPU mask, modulo 1,024
  * 616    8  Hash of the algorithm override*
  * 624   32  Job key (rank 0 only)
- * 656    2  Capability bits: 1 libsodium, 2 AEGIS-128L, 4 secret file
- * 658    2  Security*: 0 default, 1 secret, 2 private
+ * 656    2  Ciphers: 1 not known yet, 2 AES-GCM with VAES, 4 AES-OCB, 8 AES-GCM, 16 ChaCha20
+ * 658    2  Security*: 0 default, 1 secret, 2 private, 3 off
  * 660    4  Rank in the hocket run job, or 0xffffffff
  * 664    8  PID namespace, inode of the launcher's header file; 0 if unknown */
 void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSHAKE_HELLO])
@@ -135,7 +135,7 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
         hki_put64(p + 488 + 8 * i, h->mask[i]);
     hki_put64(p + 616, h->forced_hash);
     memcpy(p + 624, h->key, sizeof h->key);
-    hki_put16(p + 656, h->can);
+    hki_put16(p + 656, h->ciphers);
     hki_put16(p + 658, h->security);
     hki_put32(p + 660, h->job_rank);
     hki_put64(p + 664, h->pids);
@@ -177,7 +177,7 @@ static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
         h->mask[i] = hki_get64(p + 488 + 8 * i);
     h->forced_hash = hki_get64(p + 616);
     memcpy(h->key, p + 624, sizeof h->key);
-    h->can = hki_get16(p + 656);
+    h->ciphers = hki_get16(p + 656);
     h->security = hki_get16(p + 658);
     h->job_rank = hki_get32(p + 660);
     h->pids = hki_get64(p + 664);
@@ -299,16 +299,6 @@ uint32_t hki_handshake_leader(const hki_handshake_hello *hellos, uint32_t rank)
     while (hellos[r].host_key != hellos[rank].host_key)
         r++;
     return r;
-}
-
-uint32_t hki_handshake_can(const hki_handshake_hello *hellos, uint32_t ranks)
-{
-    uint32_t all = HKI_CAN_PROVE | HKI_CAN_AEGIS, any = 0;
-    for (uint32_t r = 0; r < ranks; r++) {
-        all &= hellos[r].can;
-        any |= hellos[r].can & HKI_CAN_FILE;
-    }
-    return all | any;
 }
 
 /* Returns whether the machine of rank r has more ranks than CPUs. Hosts can be simulated, but CPUs

@@ -12,7 +12,7 @@
 
 /* ---- The head of each frame */
 #define HKI_HANDSHAKE_HEAD 32
-#define HKI_HANDSHAKE_VERSION 5
+#define HKI_HANDSHAKE_VERSION 6
 /* PROVE and PLAIN: before the first frame (bootstrap/stream.h) */
 enum { HKI_JOIN = 1, HKI_TABLE, HKI_REFUSAL, HKI_PROVE, HKI_PLAIN };
 
@@ -37,12 +37,7 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 /* ---- The hello: who a rank is, and how it is set */
 #define HKI_HANDSHAKE_HELLO 680
 
-/* What a rank can do to prove who it is, or to hide what it sends. */
-enum {
-    HKI_CAN_PROVE = 1, /* it has libsodium */
-    HKI_CAN_AEGIS = 2, /* and that with a faster cipher */
-    HKI_CAN_FILE = 4   /* it has a secret file, so the user wants proofs */
-};
+#define HKI_CIPHERS_UNKNOWN 1 /* in a hello: the rank has not loaded libcrypto */
 
 enum { HKI_RELAXED = 2 }; /* a value of `strict`, besides 0 and 1 */
 
@@ -64,7 +59,7 @@ typedef struct hki_handshake_hello {
     uint8_t address[HKI_ADDRESSES][16];
     uint64_t mask[16]; /* CPUs it may run on */
     uint8_t key[32];   /* the job's, from rank 0, which alone also sends a nonce */
-    uint16_t can;      /* HKI_CAN_ */
+    uint16_t ciphers;  /* hki_crypto_load */
     uint16_t security; /* HOCKET_SECURITY, see hki_security */
     uint32_t job_rank; /* hki_launcher_rank, or else as a framework counts */
     uint64_t pids;     /* in which namespace pid is its number; 0: not known */
@@ -83,8 +78,6 @@ hk_status hki_handshake_read_hellos(const uint8_t *table, size_t bytes, uint32_t
 
 /* The rest is for hellos that were read without an error. The lowest rank on the host of `rank`. */
 uint32_t hki_handshake_leader(const hki_handshake_hello *, uint32_t rank);
-/* What all ranks can do, and whether any of them has a secret file: HKI_CAN_ */
-uint32_t hki_handshake_can(const hki_handshake_hello *, uint32_t ranks);
 /* Returns whether the transport lets the ranks of a host share memory. */
 bool hki_handshake_shares_memory(const hki_handshake_hello *, uint32_t ranks);
 /* Do ranks outnumber CPUs on any machine? */

@@ -5,7 +5,6 @@
 #include "bootstrap/stream.h"
 #include "diag/log.h"
 #include "os/os.h"
-#include "secure/libcrypto.h"
 #include "os/topology.h"
 
 #include <errno.h>
@@ -91,40 +90,6 @@ hk_status hki_peers_all_gather(hki_handshake *h, const void *mine, void *all, si
     return hki_rendezvous_all_gather(h->rendezvous, mine, all, bytes, h->deadline_us, text);
 }
 
-/* Says once who else could have taken part, and what to do. */
-static void warn_open(const hki_handshake *h, const hki_rendezvous_address *address)
-{
-    uint32_t hosts = 0;
-    const char *without = NULL;
-    const bool only_id = h->rank == 0 && address->from_program && !h->job->here &&
-                         h->proof->security != HKI_DEFAULT && !h->proof->file;
-    if (!(only_id || hki_rendezvous_is_open(h->rendezvous)) || h->engine->told_open) return;
-    h->engine->told_open = true;
-    for (uint32_t r = 0; r < h->ranks; r++) {
-        hosts += hki_handshake_leader(h->hellos, r) == r;
-        if (!(h->hellos[r].can & HKI_CAN_PROVE)) without = h->hellos[r].host;
-    }
-    if (only_id)
-        HKI_LOG(WARN, BOOTSTRAP, h->rank,
-                "ranks on %u hosts and no secret file: whoever can read the job's id, as in "
-                "PyTorch's store, can take a rank's place. To prevent it, put the same secret file "
-                "on each host (docs/reference/launchers.md#secret)",
-                hosts);
-    else if (without)
-        HKI_LOG(WARN, BOOTSTRAP, h->rank,
-                "ranks on %u hosts, and %.40s has no libsodium: whoever reaches the ports of this "
-                "job can take a rank's place. To prevent it, install it there (Debian and Ubuntu: "
-                "libsodium23), and put the same secret file on each host "
-                "(docs/reference/launchers.md#secret)",
-                hosts, without);
-    else
-        HKI_LOG(WARN, BOOTSTRAP, h->rank,
-                "ranks on %u hosts and no secret: until all have come, whoever reaches port %u can "
-                "take a rank's place. To prevent it, put the same secret file on each host "
-                "(docs/reference/launchers.md#secret)",
-                hosts, address->port);
-}
-
 /* ---- Round 1: hellos */
 
 /* Adds what other ranks need to know about this process. */
@@ -156,9 +121,6 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
         hki_random(&mine->nonce, sizeof mine->nonce);
         hki_random(mine->key, sizeof mine->key);
     }
-    if (h->proof->sodium) mine->can |= HKI_CAN_PROVE;
-    if (h->proof->sodium && h->proof->sodium->aegis.seal) mine->can |= HKI_CAN_AEGIS;
-    if (h->proof->file) mine->can |= HKI_CAN_FILE;
     hki_affinity(mine->mask);
     hki_hostname(mine->host);
     memcpy(mine->bell, e->bell_name, sizeof mine->bell);
@@ -206,15 +168,10 @@ static void fill_peer(const hki_handshake_hello *h, hki_peer *p)
 /* The key of rank 0 is the job's. What remains of the others is wiped. */
 static hk_status agree_on_job(hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
 {
-    const uint32_t can = hki_handshake_can(h->hellos, h->ranks);
-    const hki_sodium *sodium = can & HKI_CAN_PROVE ? h->proof->sodium : NULL;
-    const hki_cipher *cipher = !sodium || h->hellos[0].security != HKI_PRIVATE ? NULL
-                               : can & HKI_CAN_AEGIS                           ? &sodium->aegis
-                                                                               : hki_chacha();
     bool here = true;
     for (uint32_t r = 0; r < h->ranks; r++)
         here &= h->hellos[r].machine == h->hellos[0].machine;
-    h->job = hki_job_new(sodium, cipher, h->hellos[0].key, here);
+    h->job = hki_job_new(h->hellos[0].key, here);
     for (uint32_t r = 0; r < h->ranks; r++)
         explicit_bzero(h->hellos[r].key, sizeof h->hellos[r].key);
     return h->job ? HK_OK : hki_no_memory(text);
@@ -343,17 +300,45 @@ static hk_status check_network(const hki_handshake *h, char text[HKI_RENDEZVOUS_
                  hki_transport_name(wanted));
         return HK_UNSUPPORTED;
     }
-    /* Who wants proofs gets them on every connection, or none is made. */
-    const uint32_t can = hki_handshake_can(h->hellos, h->ranks);
+    const uint32_t security = h->hellos[0].security;
+    if (security == HKI_SECURITY_OFF || (security == HKI_DEFAULT && h->job->here)) return HK_OK;
     for (uint32_t r = 0; r < h->ranks; r++)
-        if (((can & HKI_CAN_FILE) || h->hellos[r].security) &&
-            !(h->hellos[r].can & HKI_CAN_PROVE)) {
-            snprintf(text, HKI_RENDEZVOUS_TEXT,
-                     "rank %u (host %.60s) has no libsodium, by which ranks prove that they belong "
-                     "to the job: install it (Debian and Ubuntu: libsodium23)",
-                     r, h->hellos[r].host);
+        if (!(h->hellos[r].ciphers & 1u << HKI_CHACHA)) {
+            snprintf(text, HKI_RENDEZVOUS_TEXT, "rank %u (host %.60s) " HKI_NO_CRYPTO, r,
+                     h->hellos[r].host);
             return HK_UNSUPPORTED;
         }
+    return HK_OK;
+}
+
+/* Ranks that have met at a local socket load libcrypto only if they need a network. */
+static hk_status exchange_ciphers(hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
+{
+    uint8_t mine = (uint8_t)hki_crypto_load(), *all = hki_alloc(h->ranks);
+    const hk_status status = all ? hki_peers_all_gather(h, &mine, all, 1, text)
+                                 : hki_no_memory(text);
+    for (uint32_t r = 0; !status && r < h->ranks; r++)
+        h->hellos[r].ciphers = all[r];
+    hki_free(all);
+    return status;
+}
+
+/* Takes the fastest cipher of all ranks. By default, a job on one host only authenticates. */
+static hk_status secure_job(hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
+{
+    hk_status status = h->hellos[0].ciphers == HKI_CIPHERS_UNKNOWN ? exchange_ciphers(h, text)
+                                                                   : HK_OK;
+    if (status || (status = check_network(h, text))) return status;
+    uint32_t common = hki_crypto_load();
+    bool one_host = h->job->here;
+    for (uint32_t r = 0; r < h->ranks; r++) {
+        common &= h->hellos[r].ciphers;
+        one_host &= h->hellos[r].host_key == h->hellos[0].host_key;
+    }
+    if (!common) return HK_OK;
+    const uint32_t security = h->hellos[0].security;
+    const bool encrypts = security == HKI_PRIVATE || (security == HKI_DEFAULT && !one_host);
+    hki_job_secure(h->job, encrypts ? (hki_cipher)__builtin_ctz(common) : HKI_NO_CIPHER);
     return HK_OK;
 }
 
@@ -370,10 +355,11 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
                                    hki_handshake_outcome *all, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint32_t wanted = h->hellos[h->rank].transport;
-    const bool has_port = needs_network(h) && !check_network(h, text);
-    if (has_port) open_port(h, mine);
-    hk_status status = hki_peers_all_gather(h, mine, all, sizeof *mine, text);
+    const bool has_port = needs_network(h);
+    hk_status status = has_port ? secure_job(h, text) : HK_OK;
     if (status) return status;
+    if (has_port) open_port(h, mine);
+    if ((status = hki_peers_all_gather(h, mine, all, sizeof *mine, text))) return status;
     const bool apart = hki_handshake_group(h->hellos, all, h->ranks, h->peers);
     hki_share_views(h);
     for (uint32_t r = 0; r < h->ranks; r++) {
@@ -386,7 +372,7 @@ static hk_status exchange_outcomes(hki_handshake *h, hki_handshake_outcome *mine
         }
     }
     if (!apart) return HK_OK;
-    if ((status = check_network(h, text))) return status;
+    if (!has_port && (status = secure_job(h, text))) return status;
     const char *network = hki_transport_of(HKI_BETWEEN_HOSTS, wanted)->title;
     if (!mine->shares)
         HKI_LOG(INFO, SHM, h->rank, "the ranks of this host cannot share memory, so they use %s",
@@ -419,6 +405,8 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     hk_status status = open_rendezvous(h, address, host, listening, (hki_security)mine->security,
                                        text);
     if (status) return status;
+    mine->ciphers = address->port && h->ranks > 1 ? (uint16_t)hki_crypto_load()
+                                                  : HKI_CIPHERS_UNKNOWN;
     h->hellos = hki_alloc_unset(h->ranks * sizeof *h->hellos);
     h->peers = hki_alloc(h->ranks * sizeof *h->peers);
     h->descriptors = hki_alloc(2 * h->ranks * sizeof *h->descriptors);
@@ -426,7 +414,6 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     status = h->hellos && h->peers && h->descriptors && all ? exchange_hellos(h, mine, text)
                                                             : hki_no_memory(text);
     if (!status) {
-        warn_open(h, address);
         hki_put32(outcome.round_trip_us, hki_rendezvous_round_trip_us(h->rendezvous));
         hki_put32(outcome.flags, h->flags);
         outcome.shares = hki_share_memory(h);

@@ -43,9 +43,10 @@ static void start_case(int transport, int point, bool with_identity)
 {
     static const uint8_t identity[HK_TOOL_IDENTITY_BYTES];
     const bool secret = transport == TCP_SECRET;
-    const hki_proof proof = {.sodium = transport == TCP_PLAIN ? NULL : hki_sodium_get(),
-                             .file = secret,
-                             .known = secret};
+    hki_proof proof = {.security = secret ? HKI_DEFAULT : HKI_SECURITY_OFF,
+                       .has_crypto = transport != TCP_PLAIN,
+                       .file = secret ? HKI_USER_SECRET : HKI_NO_SECRET,
+                       .known = secret};
     hki_proof dialer = proof;
     hki_rendezvous_address address = {.host = "127.0.0.1"};
     int listening[2] = {-1, -1};
@@ -65,7 +66,7 @@ static void start_case(int transport, int point, bool with_identity)
 static void a_paused_rank_still_joins(void **state)
 {
     int succeeded = 0;
-    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     for (int i = 0; i < CASES; i++)
         start_case(i % TRANSPORTS, i / TRANSPORTS % POINTS, i >= CASES / 2);
     for (int status = 0; wait(&status) > 0;)

@@ -284,7 +284,9 @@ static void object(hki_rendezvous *rdzv, const connection *c)
     snprintf(rdzv->turned_away, sizeof rdzv->turned_away, "a process at %s: %s", there,
              c->stream.objection);
     if (!rdzv->objected)
-        HKI_LOG(WARN, BOOTSTRAP, rdzv->rank, "refused %s (docs/reference/launchers.md#secret)",
+        HKI_LOG(WARN, BOOTSTRAP, rdzv->rank,
+                "refused %s. All hosts of a job need the same secret file (~/" HKI_SECRET_PLACE
+                "), or HOCKET_SECURITY=off to admit anyone",
                 rdzv->turned_away);
     rdzv->objected = true;
 }
@@ -477,6 +479,8 @@ static bool read_all(hki_rendezvous *rdzv, uint8_t *all, size_t bytes, char *tex
         drop(&rdzv->connections[r]);
     }
     hki_acceptor_expire(a, hki_now_us());
+    const hki_proof *proof = rdzv->address.proof;
+    if (proof && *proof->error) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", proof->error);
     return *text || complete == rdzv->ranks;
 }
 
@@ -593,13 +597,6 @@ static hk_status host_round(hki_rendezvous *rdzv, round_buffers *b, uint64_t dea
     }
     rdzv->round++;
     return HK_OK;
-}
-
-bool hki_rendezvous_is_open(const hki_rendezvous *rdzv)
-{
-    for (uint32_t r = 0; rdzv->connections && r < rdzv->ranks; r++)
-        if (is_connected(rdzv, r) && !proven(rdzv, &rdzv->connections[r])) return true;
-    return false;
 }
 
 /* ---- The others */

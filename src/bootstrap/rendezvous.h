@@ -44,11 +44,11 @@ typedef struct hki_rendezvous_address {
     uint16_t port;          /* 0 = no TCP */
     uint8_t random[32];     /* of an id: known to those who have it. Otherwise zeros */
     char shown[300];        /* how messages call it */
-    const hki_proof *proof; /* for TCP; NULL: nobody proves anything */
+    hki_proof *proof;       /* for TCP; NULL: nobody proves anything */
     const uint8_t *identity; /* job identity; NULL: no other job can have this address */
     bool tcp_optional;       /* ranks of one host meet even if `host` and `port` are unusable */
     bool defers_identity;    /* hki_rendezvous_connect leaves that exchange to its caller */
-    bool from_program;       /* the program has distributed the id, over a channel of its choice */
+    bool is_grow;            /* the id has crossed the connections of a communicator */
 } hki_rendezvous_address;
 
 /* Called again and again while a rendezvous waits; true: there is something to keep moving, call
@@ -166,8 +166,6 @@ hki_rendezvous *hki_rendezvous_join(hki_rendezvous_address *, uint32_t ranks, ui
                                     hki_idle idle, uint64_t deadline_us, int *error,
                                     char text[HKI_RENDEZVOUS_TEXT]);
 
-/* On the host, after a round: has anybody come by TCP who did not have to prove anything? */
-bool hki_rendezvous_is_open(const hki_rendezvous *);
 /* IP addresses that are known to work, as the ranks have met over them: this rank's and the host's;
  * "" where none is. */
 void hki_rendezvous_ends(const hki_rendezvous *, char here[64], char there[64]);

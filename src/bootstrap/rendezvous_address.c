@@ -302,16 +302,19 @@ static int accept_root(const hki_rendezvous_address *p, dialing *d)
     return fd < 0 ? -EAGAIN : open_stream(p, d, fd);
 }
 
+static int open_local(const hki_rendezvous_address *p, dialing *d)
+{
+    const int fd = connect_local(p, &d->other);
+    if (fd >= 0) *d->stream = (hki_stream){.fd = fd};
+    return fd < 0 ? fd : 0;
+}
+
 /* Tries the local socket, then each address in turn. 0 or an error: -ECONNREFUSED if nobody listens
  * anywhere. */
 static int attempt(const hki_rendezvous_address *p, dialing *d)
 {
-    const int local = connect_local(p, &d->other);
-    int error = local;
-    if (local >= 0) {
-        *d->stream = (hki_stream){.fd = local};
-        return 0;
-    }
+    int error = open_local(p, d);
+    if (!error) return 0;
     /* If the id's local socket does not exist here, the id was created on another host. An address
      * that this host has too, such as that of a software bridge, does not lead there. */
     const bool elsewhere = (error == -ECONNREFUSED || error == -EPERM) && !*p->host;
@@ -320,10 +323,16 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
         /* Here ranks meet by the local socket. Who listens at this port instead can be another
          * user, or the end of a tunnel to another host, which can prove it. */
         if (p->proof && !p->proof->known && hki_address_is_loopback(p->ip[i])) continue;
-        int fd = open_stream(p, d, hki_tcp_dial(p->ip[i], p->port));
+        int fd = hki_tcp_dial(p->ip[i], p->port);
+        /* A root on this host that has only just begun to listen needs no secret file. */
+        if (p->proof && p->proof->is_deferred && !open_local(p, d)) {
+            hki_close(fd);
+            return 0;
+        }
+        fd = open_stream(p, d, fd);
         if (!fd || fd == -EPROTO || fd == -ENOMEM) return fd;
-        if (fd != -ECONNREFUSED) error = fd;
-        if (!(fd = accept_root(p, d)) || fd == -EPROTO || fd == -EACCES) return fd;
+        if (fd != -ECONNREFUSED && error != -EKEYREJECTED) error = fd;
+        if (!(fd = accept_root(p, d)) || fd == -EPROTO || fd == -EKEYREJECTED) return fd;
     }
     const int back = accept_root(p, d);
     return back == -EAGAIN ? error : back;
@@ -432,20 +441,6 @@ static void look_up_host(hki_rendezvous_address *p, look_up *l)
     l->pause_us = hki_min(l->pause_us * 2, LONGEST_US);
 }
 
-/* Has the host refused the proof again and again? */
-static bool turned_away(const hki_rendezvous_address *p, int error, uint32_t *times,
-                        uint64_t from_us, char text[HKI_RENDEZVOUS_TEXT])
-{
-    if (error != -EACCES || ++*times < REFUSALS || hki_now_us() < from_us) return false;
-    snprintf(
-        text, HKI_RENDEZVOUS_TEXT,
-        "the rank at %.60s does not accept this one: %s. Put the same secret file on each host "
-        "(docs/reference/launchers.md#secret), and use the same version of hocket",
-        p->shown,
-        p->proof->file ? "it has another secret, or none" : "it has a secret, this one has none");
-    return true;
-}
-
 /* Others know the maker of an id by any of its addresses. That of the store is tried first, then
  * those in networks of this host: packets to the others may get lost, and that takes time. */
 static void near_ones_first(hki_rendezvous_address *p)
@@ -481,11 +476,12 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         const uint64_t round_us = hki_now_us();
         int r = attempt(p, &d);
         if (!r && p->identity && !p->defers_identity) r = check_identity(p, &d);
-        if (r != -EACCES && !*listens) refusals = 0; /* else the root dials only now and then */
-        if (!r || r == -EPROTO || r == -ENOMEM ||
-            turned_away(p, r, &refusals, begin + gone_us, text))
-            return r;
+        if (r != -EKEYREJECTED && !*listens)
+            refusals = 0; /* else the root dials only now and then */
         const uint64_t now = hki_now_us();
+        const bool is_refused = r == -EKEYREJECTED && ++refusals >= REFUSALS &&
+                                now >= begin + gone_us;
+        if (!r || r == -EPROTO || r == -ENOMEM || is_refused) return r;
         if (hki_absence_lasts(&absence, p, now, text)) return r;
         if (now > round_us + d.answer_us) d.answer_us *= 2;
         if (closed_us && now >= deadline_us) r = -ECONNRESET; /* the last attempt was cut short */
@@ -504,7 +500,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
             return -ESRCH;
         }
         const bool late = now >= deadline_us || hki_no_descriptor(r) || hki_idle_cancelled(idle);
-        explain(p, r, d.other, text);
+        if (r != -EKEYREJECTED) explain(p, r, d.other, text);
         if (*d.conflict) snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", d.conflict);
         if (late) return r;
         hki_idle_note(idle, NULL, NULL, text);

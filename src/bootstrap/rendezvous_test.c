@@ -26,7 +26,7 @@ static const hki_idle idle = {.call = work};
 static hki_rendezvous_address address;
 static hki_rendezvous *host;
 
-static int start_with(const hki_proof *proof, hki_idle meanwhile)
+static int start_with(hki_proof *proof, hki_idle meanwhile)
 {
     int listening[2];
     if (hki_rendezvous_listen_new(&address, false, listening)) return 1;
@@ -38,7 +38,7 @@ static int start_with(const hki_proof *proof, hki_idle meanwhile)
 static int start(void **state) { return start_with(NULL, idle); }
 
 /* Who comes by TCP must say something first, but needs no proof. */
-static const hki_proof no_secret;
+static hki_proof no_secret = {.security = HKI_SECURITY_OFF};
 static int start_for_others(void **state) { return start_with(&no_secret, idle); }
 
 static int end(void **state)

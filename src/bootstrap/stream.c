@@ -10,27 +10,49 @@
 
 #define HEAD HKI_HANDSHAKE_HEAD
 
-enum { HAS_FILE = HEAD, WANTS_REFUSAL }; /* bytes of a prologue */
+enum { HAS_FILE = HEAD, WANTS_REFUSAL, SECURITY }; /* bytes of a prologue */
+
+static bool is_open_to_all(const hki_proof *p) { return p->security == HKI_SECURITY_OFF; }
+
+/* An id is secret enough. A generated file, which may differ between hosts, adds to it only where
+ * ranks send it in the clear. */
+static hk_status make_key(hki_proof *p, bool creates, char text[HKI_RENDEZVOUS_TEXT])
+{
+    static const uint8_t zeros[HKI_KEY];
+    const bool has_id = memcmp(p->id, zeros, HKI_KEY) != 0;
+    uint8_t hash[HKI_KEY] = {0};
+    if (!is_open_to_all(p) && hki_secret_read(creates && !has_id, hash, &p->file, text))
+        return HK_INVALID;
+    if (has_id && p->file == HKI_GENERATED_SECRET && !(p->is_grow && p->security == HKI_SECRET))
+        p->file = HKI_NO_SECRET;
+    p->known = has_id || p->file;
+    p->is_deferred = !p->known && !is_open_to_all(p);
+    if (p->known) hki_secret_key(p->file ? hash : zeros, p->job, p->id, p->key);
+    explicit_bzero(hash, sizeof hash);
+    return HK_OK;
+}
 
 hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hki_security security,
                          char text[HKI_RENDEZVOUS_TEXT])
 {
-    static const uint8_t none[HKI_KEY];
-    p->sodium = hki_sodium_get();
     p->security = security;
     if (!address->port) return HK_OK; /* ranks of one host */
-    const hk_status status = hki_secret_read(p->sodium, p->key, &p->file, text);
-    if (status) return status;
-    p->known = p->file || memcmp(address->random, none, sizeof none) != 0;
+    p->has_crypto = hki_crypto_load();
+    p->is_deferred = !is_open_to_all(p);
+    p->is_grow = address->is_grow;
     /* Identities are compared after authentication, where the error can name both jobs. */
-    const uint64_t job = address->identity ? hki_rendezvous_job("") : address->job;
-    if (p->known && p->sodium) hki_secret_key(p->sodium, p->key, job, address->random, p->key);
-    if (p->known || security == HKI_DEFAULT) return HK_OK;
-    snprintf(
-        text, HKI_RENDEZVOUS_TEXT,
-        "HOCKET_SECURITY is set, but ranks on several hosts have no secret: put the same secret "
-        "file on each host (docs/reference/launchers.md#secret)");
-    return HK_INVALID;
+    p->job = address->identity ? hki_rendezvous_job("") : address->job;
+    memcpy(p->id, address->random, sizeof p->id);
+    const hk_status status = p->has_crypto ? make_key(p, false, text) : HK_OK;
+    return hki_env("HOCKET_SECRET_FILE") ? status : HK_OK;
+}
+
+static bool has_key(hki_proof *p)
+{
+    if (p->is_deferred && !p->has_crypto)
+        snprintf(p->error, sizeof p->error, "this host " HKI_NO_CRYPTO);
+    if (p->is_deferred && !*p->error) make_key(p, true, p->error);
+    return !p->is_deferred;
 }
 
 bool hki_idle_poll(hki_idle idle, int fd, bool write, uint64_t until_us)
@@ -103,53 +125,92 @@ static void put_head(uint8_t out[HEAD], uint16_t kind, uint32_t bytes)
 
 /* Lets an authenticated peer of another version report the mismatch. Versions 2 to 4 expect a head
  * and a body that are encrypted separately, with nonces 1 and 2. `text` may be NULL. */
-static void send_version(int fd, const hki_sodium *sodium, const uint8_t key[HKI_KEY],
-                         const char *text)
+static void send_version(int fd, const uint8_t key[HKI_KEY], const char *text)
 {
-    uint8_t frame[HEAD + HKI_TAG + HKI_RENDEZVOUS_TEXT + HKI_TAG], nonce[16];
+    uint8_t frame[HEAD + HKI_TAG + HKI_RENDEZVOUS_TEXT + HKI_TAG];
     const size_t bytes[2] = {HEAD, text ? HKI_RENDEZVOUS_TEXT : 0};
     put_head(frame, text ? HKI_REFUSAL : HKI_JOIN, (uint32_t)bytes[1]);
     if (text) hki_put_text(frame + HEAD + HKI_TAG, text, HKI_RENDEZVOUS_TEXT);
     uint8_t *at = frame;
-    for (size_t k = 0; k < 2 && bytes[k]; at += bytes[k++] + HKI_TAG) {
-        hki_noise_count(k + 1, nonce);
-        sodium->chacha.seal(at, at + bytes[k], NULL, at, bytes[k], NULL, 0, NULL, nonce, key);
-    }
+    for (size_t k = 0; k < 2 && bytes[k]; at += bytes[k++] + HKI_TAG)
+        hki_noise_encrypt(key, k + 1, (struct iovec){0}, at, bytes[k], at);
     hki_sock_write(fd, frame, (size_t)(at - frame));
 }
 
 /* Message 1 is complete. */
-static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, const hki_proof *p)
+static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, hki_proof *p)
 {
     const bool file = pending->first[HAS_FILE];
-    if (!p->sodium) {
+    if (is_open_to_all(p) != (pending->first[SECURITY] == HKI_SECURITY_OFF)) {
+        c->objection = "its HOCKET_SECURITY differs";
+    } else if (!has_key(p)) {
+        return false;
+    } else if (!p->has_crypto) {
         uint8_t plain[HEAD];
         const bool told = c->objection;
-        c->objection = "this host has no libsodium";
+        c->objection = "this host has no libcrypto";
         put_head(plain, HKI_PLAIN, 0); /* it may begin again without, once */
         pending->first_bytes = 0;
-        return !told && !hki_proof_needed(p) && hki_sock_write(c->fd, plain, HEAD) == HEAD;
+        return !told && hki_sock_write(c->fd, plain, HEAD) == HEAD;
+    } else if (hki_pending_answer(pending, p->key, HKI_HANDSHAKE_VERSION)) {
+        return true;
+    } else if (!pending->is_credible) {
+        c->objection = p->file ? "it lacks this host's secret file"
+                       : file  ? "it has a secret file, and this host has none"
+                               : "it is of another job";
     }
-    if (hki_pending_answer(pending, p->sodium, p->key, HKI_HANDSHAKE_VERSION)) return true;
-    if (pending->is_credible) return false;
-    c->objection = file == p->file ? file ? "it has another secret" : "it is of another job"
-                   : file          ? "it has a secret file, and this host has none"
-                                   : "it has no secret file";
     if (version != HKI_HANDSHAKE_VERSION) c->objection = "it uses another version of hocket";
     return false;
 }
 
 /* A proxy closes a connection too, if nobody listens behind it. So a rank asks for a refusal. */
-static hki_reading refuse_key(const hki_stream *c, const hki_pending *pending)
+static hki_reading refuse_key(const hki_stream *c, const hki_pending *pending, const hki_proof *p)
 {
+    const hki_handshake_head head = {.version = HKI_HANDSHAKE_VERSION,
+                                     .kind = HKI_REFUSAL,
+                                     .rank = p->security,
+                                     .ranks = p->file != HKI_NO_SECRET,
+                                     .round = *p->error != 0};
     uint8_t refusal[HEAD];
-    put_head(refusal, HKI_REFUSAL, 0);
+    hki_handshake_pack_head(&head, refusal);
     if (pending->first[WANTS_REFUSAL] && !pending->is_credible)
         hki_sock_write(c->fd, refusal, HEAD);
     return HKI_READ_GONE;
 }
 
-hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, const hki_proof *p,
+/* Writes why the root refuses this rank, and the remedy. */
+static int explain_refusal(const hki_handshake_head *refusal, int fd, const hki_proof *p,
+                           char text[HKI_RENDEZVOUS_TEXT])
+{
+    char here[64], root[64];
+    hki_writer w = {text, HKI_RENDEZVOUS_TEXT, 0};
+    hki_tcp_ends(fd, here, root);
+    if (refusal->round) {
+        hki_append(&w, "the rank at %s has no usable secret file or libcrypto: see its error",
+                   root);
+        return -EPROTO;
+    }
+    if (refusal->rank != p->security) {
+        hki_append(&w, "HOCKET_SECURITY differs: %s at %s, %s here: set the same on all ranks",
+                   hki_security_name(refusal->rank), root, hki_security_name(p->security));
+        return -EPROTO;
+    }
+    const bool is_six = strchr(root, ':');
+    const char *open = is_six ? "[" : "", *close = is_six ? "]" : "";
+    if (!refusal->ranks)
+        hki_append(&w, "the rank at %s refuses this one: %s", root,
+                   p->file ? "it has no secret file. Copy this host's there" : "check the id");
+    else if (hki_env("HOCKET_SECRET_FILE"))
+        hki_append(&w, "%s has another secret: copy that host's to HOCKET_SECRET_FILE", root);
+    else
+        hki_append(&w, "%s has another secret: copy it here with `%sscp -p %s%s%s:%s ~/%s`", root,
+                   p->file ? "" : "mkdir -p ~/.config/hocket; ", open, root, close,
+                   HKI_SECRET_PLACE, HKI_SECRET_PLACE);
+    hki_append(&w, ". Or set HOCKET_SECURITY=off on all ranks to admit anyone");
+    return -EKEYREJECTED;
+}
+
+hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, hki_proof *p,
                               char refusal[HKI_RENDEZVOUS_TEXT])
 {
     hki_handshake_head head;
@@ -157,29 +218,29 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, const hki_pro
     if (r != HKI_READ_ALL) return r;
     if (!hki_handshake_read_head(pending->first, &head)) return HKI_READ_GONE;
     if (head.kind != HKI_PROVE) {
-        c->objection = "it proves nothing: it has no libsodium, or another version of hocket";
-        pending->is_credible = !hki_proof_needed(p);
+        c->objection = "it has HOCKET_SECURITY=off, or another version of hocket";
+        pending->is_credible = is_open_to_all(p);
         return pending->is_credible ? HKI_READ_ALL : HKI_READ_GONE;
     }
     if ((r = hki_pending_read(pending, HKI_NOISE_1)) != HKI_READ_ALL) return r;
     if (!pending->is_credible)
-        return answer(c, pending, head.version, p) ? HKI_READ_MORE : refuse_key(c, pending);
-    if ((r = hki_pending_confirm(pending, p->sodium)) != HKI_READ_ALL) return r;
+        return answer(c, pending, head.version, p) ? HKI_READ_MORE : refuse_key(c, pending, p);
+    if ((r = hki_pending_confirm(pending)) != HKI_READ_ALL) return r;
     if (head.version == HKI_HANDSHAKE_VERSION) {
-        c->seal = hki_seal_new_small(p->sodium, pending->keys);
+        c->seal = hki_seal_new_small(pending->keys);
     } else {
         hki_handshake_version_text(head.version, HKI_HANDSHAKE_VERSION, refusal);
-        send_version(c->fd, p->sodium, pending->keys->out, refusal);
+        send_version(c->fd, pending->keys->out, refusal);
     }
     return c->seal ? HKI_READ_ALL : HKI_READ_GONE;
 }
 
-/* The root refuses in the clear. Without a secret, it may also say that it has no libsodium. */
+/* The root refuses in the clear. If it is open to all, it may also say that it has no libcrypto. */
 static bool is_plain_reply(const hki_connector *connector, const hki_proof *p,
                            hki_handshake_head *head)
 {
     return connector->reply_bytes >= HEAD && hki_handshake_read_head(connector->reply, head) &&
-           (head->kind == HKI_REFUSAL || !hki_proof_needed(p));
+           (head->kind == HKI_REFUSAL || is_open_to_all(p));
 }
 
 static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
@@ -189,13 +250,13 @@ static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
 }
 
 /* Runs the connector until it ends, or the root answers in the clear. */
-static hki_connect_state run_connector(hki_connector *connector, int fd, const hki_proof *p,
+static hki_connect_state run_connector(hki_connector *connector, int fd, hki_proof *p,
                                        const hki_dial_limits *limits, hki_noise_keys *keys)
 {
-    hki_connect_request request = {.sodium = p->sodium, .key = p->key};
+    hki_connect_request request = {.key = p->has_crypto ? p->key : NULL};
     hki_connect_state state = HKI_CONNECT_PENDING;
     put_head(request.hello, HKI_PROVE, 0);
-    request.hello[HAS_FILE] = p->file;
+    request.hello[SECURITY] = (uint8_t)p->security;
     request.hello[WANTS_REFUSAL] = true;
     while (state == HKI_CONNECT_PENDING || state == HKI_CONNECT_AUTHENTICATING) {
         const bool connects = state == HKI_CONNECT_PENDING;
@@ -203,16 +264,21 @@ static hki_connect_state run_connector(hki_connector *connector, int fd, const h
             !hki_idle_poll(limits->idle, fd, connects,
                            connects ? limits->connect_us : limits->deadline_us))
             break;
+        if (connects && p->is_deferred) {
+            if ((connector->error = -hki_tcp_connected(fd))) return HKI_CONNECT_UNREACHABLE;
+            if (!has_key(p)) break;
+        }
+        request.hello[HAS_FILE] = p->file != HKI_NO_SECRET;
         state = hki_connector_advance(connector, fd, &request, keys);
     }
     hki_connector_cancel(connector);
     return state;
 }
 
-int hki_stream_dial(hki_stream *c, int fd, const hki_proof *p, const hki_dial_limits *limits,
+int hki_stream_dial(hki_stream *c, int fd, hki_proof *p, const hki_dial_limits *limits,
                     char text[HKI_RENDEZVOUS_TEXT])
 {
-    static const hki_proof none;
+    static hki_proof none = {.security = HKI_SECURITY_OFF};
     hki_connector connector = {0};
     hki_handshake_head head;
     hki_noise_keys keys;
@@ -220,26 +286,25 @@ int hki_stream_dial(hki_stream *c, int fd, const hki_proof *p, const hki_dial_li
     *c = (hki_stream){.fd = fd};
     if (!p) p = &none;
     const hki_connect_state state = run_connector(&connector, fd, p, limits, &keys);
-    if (is_plain_reply(&connector, p, &head) && !connector.answered) {
+    if (*p->error) {
+        snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", p->error);
+        r = -EPROTO;
+    } else if (is_plain_reply(&connector, p, &head) && !connector.answered) {
         if (head.kind != HKI_PLAIN)
-            r = head.version == HKI_HANDSHAKE_VERSION ? -EACCES : other_version(head.version, text);
+            r = head.version == HKI_HANDSHAKE_VERSION ? explain_refusal(&head, fd, p, text)
+                                                      : other_version(head.version, text);
     } else if (state == HKI_CONNECT_UNREACHABLE) {
         r = -connector.error;
     } else if (state == HKI_CONNECT_REJECTED) {
         r = connector.reply_bytes ? -EBADMSG : -ECONNRESET;
     } else if (state != HKI_CONNECT_DONE) {
         r = -ETIMEDOUT;
-    } else if (p->sodium && *connector.payload != HKI_HANDSHAKE_VERSION) {
-        send_version(fd, p->sodium, keys.out, NULL);
+    } else if (p->has_crypto && *connector.payload != HKI_HANDSHAKE_VERSION) {
+        send_version(fd, keys.out, NULL);
         r = other_version(*connector.payload, text);
-    } else if (p->sodium) {
-        c->seal = hki_seal_new_small(p->sodium, &keys);
+    } else if (p->has_crypto) {
+        c->seal = hki_seal_new_small(&keys);
         r = c->seal ? 0 : -ENOMEM;
-    } else if (hki_proof_needed(p)) {
-        snprintf(text, HKI_RENDEZVOUS_TEXT,
-                 "this host has no libsodium, by which ranks on several hosts prove that they know "
-                 "the secret: install it (Debian and Ubuntu: libsodium23)");
-        r = -EPROTO;
     }
     explicit_bzero(&keys, sizeof keys);
     if (r) hki_stream_close(c);

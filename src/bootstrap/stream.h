@@ -17,22 +17,24 @@
 
 /* What this rank can prove to ranks on other hosts, and wants to have proven. */
 struct hki_proof {
-    const hki_sodium *sodium; /* NULL: this host has no libsodium */
     hki_security security;
-    bool file;  /* the key is made of the user's secret file */
+    bool has_crypto;
+    hki_secret_kind file; /* of which the key is made */
     bool known; /* to ranks of the job only: of that file, or of the random bytes of an id */
     uint8_t key[HKI_KEY];
+    /* The key is missing. A job on one host never needs it, so only the first TCP handshake creates
+     * the secret file, or fails with `error`. */
+    bool is_deferred;
+    bool is_grow;
+    uint64_t job;
+    uint8_t id[HKI_KEY];
+    char error[HKI_RENDEZVOUS_TEXT];
 };
 
-/* Finds out for ranks that meet at that address. HK_INVALID with text: the secret file is not good,
- * or there is no secret although the user wants one. */
+/* Finds out for ranks that meet at that address. HK_INVALID with text: HOCKET_SECRET_FILE names no
+ * good secret. */
 hk_status hki_proof_read(hki_proof *, const hki_rendezvous_address *, hki_security,
                          char text[HKI_RENDEZVOUS_TEXT]);
-/* Must others prove that they know the key? Otherwise they may do without libsodium. */
-static inline bool hki_proof_needed(const hki_proof *p)
-{
-    return p->file || p->security != HKI_DEFAULT;
-}
 
 struct hki_stream {
     int fd;
@@ -47,14 +49,14 @@ typedef struct hki_dial_limits {
 } hki_dial_limits;
 
 /* Opens a stream over a socket of hki_tcp_dial, which is closed on failure. The proof may be NULL.
- * Returns 0; -EACCES if the root refuses the key; -ECONNRESET if the connection is closed without
- * an answer; -EPROTO with text if retrying is pointless; or another -errno. */
-int hki_stream_dial(hki_stream *, int fd, const hki_proof *, const hki_dial_limits *,
+ * Returns 0; -EKEYREJECTED with text if the root refuses the key; -ECONNRESET if the connection is
+ * closed without an answer; -EPROTO with text if retrying is pointless; or another -errno. */
+int hki_stream_dial(hki_stream *, int fd, hki_proof *, const hki_dial_limits *,
                     char text[HKI_RENDEZVOUS_TEXT]);
 /* Continues the root's handshake on the stream of a pending TCP connection, without waiting. ALL:
  * the stream is open; if it is not encrypted, `first` has the head of its first frame. GONE: close
  * it. `refusal` is written only for an authenticated rank of another version. */
-hki_reading hki_stream_accept(hki_stream *, hki_pending *, const hki_proof *,
+hki_reading hki_stream_accept(hki_stream *, hki_pending *, hki_proof *,
                               char refusal[HKI_RENDEZVOUS_TEXT]);
 void hki_stream_close(hki_stream *);
 

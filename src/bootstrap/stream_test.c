@@ -43,7 +43,7 @@ static int dial(void)
 }
 
 /* As a rank of another host, where the local socket is not. */
-static void come_as_rank_1(const hki_proof *proof)
+static void come_as_rank_1(hki_proof *proof)
 {
     char text[HKI_RENDEZVOUS_TEXT];
     const uint8_t mine = 1;
@@ -58,12 +58,15 @@ static void come_as_rank_1(const hki_proof *proof)
 /* secret: rank 0 and rank 1 have a secret file. */
 static void meet_in_spite_of(void (*attack)(void), bool secret)
 {
-    const hki_sodium *sodium = hki_sodium_get();
-    const hki_proof proof = {.sodium = sodium, .file = secret, .known = true, .key = {secret}};
+    hki_proof proof = {.security = secret ? HKI_DEFAULT : HKI_SECURITY_OFF,
+                       .has_crypto = hki_crypto_load(),
+                       .file = secret ? HKI_USER_SECRET : HKI_NO_SECRET,
+                       .known = true,
+                       .key = {secret}};
     char text[HKI_RENDEZVOUS_TEXT] = "";
     const uint8_t mine = 7;
     uint8_t all[2];
-    SKIP_IF(secret && !sodium, "needs libsodium");
+    SKIP_IF(secret && !hki_crypto_load(), "needs libcrypto");
     const pid_t child = fork();
     if (child == 0) {
         attack();
@@ -144,7 +147,7 @@ static void guess(void)
         uint8_t one[HKI_NOISE_1], byte;
         hki_noise noise;
         const int fd = dial();
-        hki_noise_dial(&noise, hki_sodium_get(), key, secret, hello, one);
+        hki_noise_dial(&noise, key, secret, hello, one);
         MUST(!hki_write_full(fd, one, sizeof one, soon()));
         MUST(hki_read_full(fd, &byte, 1, soon())); /* no answer */
         hki_close(fd);
@@ -154,10 +157,14 @@ static void guess(void)
 /* Only a rank that asks for it gets a refusal. */
 static void guess_and_ask(void)
 {
-    const hki_proof wrong = {.sodium = hki_sodium_get(), .file = true, .known = true, .key = {77}};
+    hki_proof wrong = {.has_crypto = hki_crypto_load(),
+                       .file = HKI_USER_SECRET,
+                       .known = true,
+                       .key = {77}};
     const hki_dial_limits limits = {idle, soon(), soon()};
     hki_stream stream;
-    MUST(hki_stream_dial(&stream, dial(), &wrong, &limits, NULL) == -EACCES);
+    MUST(hki_stream_dial(&stream, dial(), &wrong, &limits, (char[HKI_RENDEZVOUS_TEXT]){0}) ==
+         -EKEYREJECTED);
 }
 
 /* ---- What somebody on the way can do to a proof */
@@ -191,15 +198,15 @@ static void close_root(root_end *root, int fd[2])
     hki_close(fd[0]);
 }
 
-static hki_reading let_in(root_end *root, const hki_proof *proof)
+static hki_reading let_in(root_end *root, hki_proof *proof)
 {
     char refusal[HKI_RENDEZVOUS_TEXT];
     return hki_stream_accept(&root->stream, root->acceptor->pending, proof, refusal);
 }
 
 /* Carries bytes from..to of it to the host, as far as they come. */
-static hki_reading carry(const passage *a, int fd, root_end *host, const hki_proof *proof,
-                         size_t from, size_t to)
+static hki_reading carry(const passage *a, int fd, root_end *host, hki_proof *proof, size_t from,
+                         size_t to)
 {
     to = hki_min(to, a->most);
     if (from < to) assert_int_equal(hki_sock_write(fd, a->wire + from, to - from), to - from);
@@ -210,7 +217,10 @@ static hki_reading carry(const passage *a, int fd, root_end *host, const hki_pro
 /* A rank proves itself to the host; true: it is let in. */
 static bool prove(passage *a)
 {
-    const hki_proof proof = {.sodium = hki_sodium_get(), .file = true, .known = true, .key = {1}};
+    hki_proof proof = {.has_crypto = hki_crypto_load(),
+                       .file = HKI_USER_SECRET,
+                       .known = true,
+                       .key = {1}};
     const hki_handshake_head head = {.version = HKI_HANDSHAKE_VERSION, .kind = HKI_PROVE};
     uint8_t hello[HKI_NOISE_HELLO] = {0}, secret[HKI_KEY], answer[HKI_NOISE_ANSWER];
     hki_noise noise;
@@ -221,7 +231,7 @@ static bool prove(passage *a)
     hki_handshake_pack_head(&head, hello);
     hello[HKI_HANDSHAKE_HEAD] = true;
     hki_random(secret, sizeof secret);
-    hki_noise_dial(&noise, proof.sodium, proof.key, secret, hello, a->wire);
+    hki_noise_dial(&noise, proof.key, secret, hello, a->wire);
     if (a->change < ONE) a->wire[a->change] ^= 1;
     hki_reading r = carry(a, fd[0], &host, &proof, 0, ONE);
     bool in = r == HKI_READ_MORE && hki_sock_read(fd[0], a->wire + ONE, TWO) == TWO;
@@ -236,7 +246,7 @@ static bool prove(passage *a)
 static void each_byte_counts(void **state)
 {
     passage a = {.change = SENT, .most = SENT};
-    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     assert_true(prove(&a));
     for (a.change = 0; a.change < SENT; a.change++)
         assert_false(prove(&a));
@@ -247,9 +257,12 @@ static void each_byte_counts(void **state)
 /* He sends again what a rank has sent, or what the host has answered. */
 static void a_repetition_stays_out(void **state)
 {
-    const hki_proof proof = {.sodium = hki_sodium_get(), .file = true, .known = true, .key = {1}};
+    hki_proof proof = {.has_crypto = hki_crypto_load(),
+                       .file = HKI_USER_SECRET,
+                       .known = true,
+                       .key = {1}};
     passage a = {.change = SENT, .most = SENT};
-    SKIP_IF(!proof.sodium, "needs libsodium");
+    SKIP_IF(!proof.has_crypto, "needs libcrypto");
     assert_true(prove(&a));
     for (int reflect = 0; reflect < 2; reflect++) {
         int fd[2];
@@ -264,13 +277,13 @@ static void a_repetition_stays_out(void **state)
     }
 }
 
-/* This host has no libsodium, and says so. Somebody who goes on to prove things for as long as he
+/* This host has no libcrypto, and says so. Somebody who goes on to prove things for as long as he
  * is answered would keep it from everything else. */
 static void who_does_not_listen_is_sent_away(void **state)
 {
-    const hki_proof proof = {.sodium = NULL};
+    hki_proof proof = {.security = HKI_SECURITY_OFF};
     const hki_handshake_head head = {.version = HKI_HANDSHAKE_VERSION, .kind = HKI_PROVE};
-    uint8_t one[ONE] = {0}, answer[HKI_HANDSHAKE_HEAD];
+    uint8_t one[ONE] = {[HKI_HANDSHAKE_HEAD + 2] = HKI_SECURITY_OFF}, answer[HKI_HANDSHAKE_HEAD];
     int fd[2];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
     root_end host = open_root(fd[1]);
@@ -288,15 +301,14 @@ static void who_does_not_listen_is_sent_away(void **state)
 static void a_frame_may_exceed_the_socket_buffer(void **state)
 {
     static uint8_t body[1 << 20], received[HKI_HANDSHAKE_HEAD + sizeof body];
-    const hki_sodium *sodium = hki_sodium_get();
     const hki_handshake_head head = {.bytes = sizeof body};
     const hki_noise_keys keys = {{1}, {1}};
     int fd[2];
-    SKIP_IF(!sodium, "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     hki_random(body, sizeof body);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
     const pid_t child = fork();
-    hki_stream stream = {.fd = fd[!child], .seal = hki_seal_new_small(sodium, &keys)};
+    hki_stream stream = {.fd = fd[!child], .seal = hki_seal_new_small(&keys)};
     if (!child) _exit(hki_stream_send(&stream, &head, body, idle, soon()) != 0);
     hki_close(fd[1]);
     assert_int_equal(hki_stream_read_full(&stream, received, sizeof received, idle, soon()), 0);

@@ -193,7 +193,6 @@ static void tell_launcher(const hk_comm *comm)
 hk_status hki_comm_create_id(hk_comm **comm, hki_rendezvous_address *address, uint32_t ranks,
                              uint32_t rank, const hk_config *config)
 {
-    address->from_program = true;
     const hk_status status = hki_comm_create_like(NULL, comm, address, ranks, rank, config);
     tell_launcher(*comm);
     return status;

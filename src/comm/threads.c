@@ -66,11 +66,10 @@ void hki_threads_apply(hk_comm *comm, uint32_t auto_streams)
     comm->tasks.cache.split_streams = l->hosts > 1 ? (uint32_t)streams : 1;
     bytes *= 1 + shape->latency_ns / SHORT_NS;
     const uint32_t rate = is_auto && l->slowest_rate ? l->slowest_rate : UINT32_MAX;
+    const hki_job *job = comm->peer_block->job;
     size_t *split_bytes = comm->tasks.cache.split_bytes;
     split_bytes[1] = rate > FILLED_ENCODED_MB_PER_S ? bytes : 0;
-    split_bytes[0] = rate > FILLED_MB_PER_S || comm->settings.security == HKI_PRIVATE
-                         ? split_bytes[1]
-                         : 0;
+    split_bytes[0] = rate > FILLED_MB_PER_S || (job && job->cipher) ? split_bytes[1] : 0;
     if (!split_bytes[0] && shape->rank == 0)
         HKI_LOG(INFO, TUNING, 0, "HOCKET_THREADS=auto: one thread fills a link of %u MB/s", rate);
 }

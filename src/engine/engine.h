@@ -88,7 +88,6 @@ typedef struct hki_engine {
     bool polls;          /* a GPU event or a transmission is awaited, which wakes nobody */
     bool recheck;        /* a peer is silent: check again when the wait ends, to log its return */
     bool buffered_sends; /* peers may wait for this rank to take unexpected messages */
-    bool told_open;      /* it was said that strangers could take part */
     hki_view *views[HKI_VIEWS]; /* segments mapped here, counted: lists, by token */
     uint32_t next_head;  /* where to look for the head of the next one */
     bool maps_whole;     /* address space is limited: a view has its part from the start */

@@ -9,7 +9,7 @@
 #include "base/status.h"
 #include "kern/kern.h"
 #include "os/os.h"
-#include "secure/sodium.h"
+#include "secure/libcrypto.h"
 
 #include <hocket/unstable/plan.h>
 
@@ -202,8 +202,7 @@ HK_API int hk_tool_rate(const char *text, uint64_t *bytes_per_s)
     return hki_parse_rate(text, bytes_per_s);
 }
 
-HK_API const char *hk_tool_libsodium(void)
+HK_API const char *hk_tool_libcrypto(void)
 {
-    const hki_sodium *sodium = hki_sodium_get();
-    return sodium ? sodium->version : NULL;
+    return hki_crypto_load() ? hki_crypto_version() : NULL;
 }

@@ -126,20 +126,19 @@ static const hki_setting table[] = {
     {"HOCKET_HOST_KEY", TEXT("any text"),
      .help = "Ranks with equal keys count as one host. Set by `hocket run --ranks-per-host`. "
              "Unset: each machine is one host."},
-    {"HOCKET_SECURITY", CHOICE("default", "secret", "private"), .default_value = "default",
-     .must_agree = true,
-     .help = "With secret, multi-host jobs require a shared secret. private also encrypts all TCP "
-             "traffic."},
+    {"HOCKET_SECURITY", CHOICE("default", "secret", "private", "off"), .default_value = "default",
+     .on = "default", .off = "off", .must_agree = true,
+     .help = "By default, a job between hosts authenticates its ranks and encrypts its TCP "
+             "traffic. secret only authenticates. private also turns lossless compression off. "
+             "off admits anyone, and ignores the secret file."},
     {"HOCKET_SECRET_FILE", PATH("a file name, or off"),
-     .help = "Shared secret of multi-host jobs. If unset, ~/.config/hocket/secret is used if it "
-             "exists."},
+     .help = "Shared secret of multi-host jobs. Unset: ~/.config/hocket/secret, which is created "
+             "when a job needs it."},
     {"HOCKET_LIBCRYPTO", PATH("a file name, on or off"), .default_value = "on",
      .help = "OpenSSL's libcrypto to load. on is the system's."},
     {"HOCKET_LIBPMIX", PATH("a file name, on or off"), .default_value = "on",
      .help = "The libpmix to load under Open MPI's mpirun and `srun --mpi=pmix`. on is the "
              "system's."},
-    {"HOCKET_LIBSODIUM", PATH("a file name, on or off"), .default_value = "on",
-     .help = "The libsodium to load. on is the system's."},
     {"HOCKET_PACE", HKI_SETTING_RATE, .default_value = "off", .off = "off",
      .help = "Rate limit of this rank's TCP traffic. Set by `hocket run --pace`."},
     {"HOCKET_SOCKETS", INTEGER(1, 16), .syntax = "a number from 1 to 16, or auto",

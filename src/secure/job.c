@@ -4,22 +4,23 @@
 #include "base/wire.h"
 #include "os/os.h"
 
-hki_job *hki_job_new(const hki_sodium *sodium, const hki_cipher *cipher, const uint8_t key[HKI_KEY],
-                     bool here)
+hki_job *hki_job_new(const uint8_t key[HKI_KEY], bool here)
 {
-    uint8_t hash[HKI_KEY];
     hki_job *job = hki_map_keys(sizeof *job);
     if (!job) return NULL;
     job->here = here;
-    job->sodium = sodium;
-    job->cipher = cipher;
     memcpy(job->key, key, HKI_KEY);
-    if (!sodium) return job;
-    sodium->sha256(hash, key, HKI_KEY);
-    job->name = hki_get64(hash) | 1; /* 0 is for those who prove nothing */
-    static const uint8_t label[] = "hocket status query";
-    sodium->hmac_sha256(job->query_key, label, sizeof label - 1, key);
     return job;
+}
+
+void hki_job_secure(hki_job *job, hki_cipher cipher)
+{
+    static const char label[] = "hocket status query";
+    uint8_t hash[HKI_KEY];
+    hki_sha256(hash, job->key, HKI_KEY);
+    job->name = hki_get64(hash) | 1;
+    job->cipher = cipher;
+    hki_hmac_sha256(job->query_key, label, sizeof label - 1, job->key);
 }
 
 void hki_job_free(hki_job *job) { hki_unmap_keys(job, sizeof *job); }

@@ -1,132 +1,126 @@
 /* SPDX-License-Identifier: Apache-2.0
- * OpenSSL and libsodium give the same bytes, those of the standard, and refuse what was changed. */
+ * The ciphers give the bytes of their standards, refuse what was changed, and outlive OpenSSL's
+ * cleanup at exit. */
 #include "secure/libcrypto.h"
 
 #include "os/os.h"
 #include "test.h"
 
-enum { MOST = 131072 };
+#include <dlfcn.h>
 
-typedef struct library {
-    const hki_cipher *cipher;
-    void *context;
-} library;
+enum { MOST = 3000 };
 
-static const hki_sodium *sodium;
-static library both[2];
-static uint8_t text[MOST], sealed[2][MOST], key[HKI_KEY], nonce[16];
+static uint8_t text[MOST], sealed[MOST + HKI_TAG], out[MOST], key[HKI_KEY], nonce[HKI_NONCE];
 
-static int load(void **state)
+static void needs_crypto(void) { SKIP_IF(!hki_crypto_load(), "needs libcrypto"); }
+
+static size_t from_hex(uint8_t *bytes, const char *hex)
 {
-    sodium = hki_sodium_get();
-    if (!sodium) return 0;
-    both[0].cipher = &sodium->chacha;
-    both[1].cipher = hki_chacha();
-    if (both[1].cipher->context_new) both[1].context = both[1].cipher->context_new();
-    return 0;
+    size_t n = 0;
+    for (; hex[2 * n]; n++)
+        bytes[n] = (uint8_t)strtoul((char[]){hex[2 * n], hex[2 * n + 1], 0}, NULL, 16);
+    return n;
 }
 
-static int unload(void **state)
+static void expect_tag(hki_cipher cipher, const char *key_hex, const char *nonce_hex,
+                       const char *data_hex, size_t n, const char *tag_hex)
 {
-    if (both[1].context) both[1].cipher->context_free(both[1].context);
-    return 0;
+    uint8_t data[16], tag[HKI_TAG];
+    from_hex(key, key_hex);
+    from_hex(nonce, nonce_hex);
+    from_hex(tag, tag_hex);
+    const struct iovec header = {data, from_hex(data, data_hex)};
+    hki_aead *aead = hki_aead_new(cipher, key, true);
+    for (size_t first = 0; first <= n; first++) {
+        const struct iovec pieces[2] = {{text, first}, {text + first, n - first}};
+        assert_true(hki_aead_encrypt(aead, nonce, header, pieces, sealed));
+        assert_memory_equal(sealed + n, tag, HKI_TAG);
+    }
+    hki_aead_free(aead);
 }
 
-static void needs_both(void)
-{
-    SKIP_IF(!both[1].context, "no libsodium or no libcrypto");
-}
-
-static void seal(int which, uint8_t *out, uint8_t tag[HKI_TAG], const uint8_t *in, size_t n,
-                 const uint8_t *data, size_t data_bytes)
-{
-    assert_int_equal(both[which].cipher->seal(out, tag, NULL, in, n, data, data_bytes,
-                                              both[which].context, nonce, key),
-                     0);
-}
-
-static bool opens(int which, uint8_t *out, const uint8_t *in, size_t n, const uint8_t tag[HKI_TAG],
-                  const uint8_t *data, size_t data_bytes)
-{
-    return !both[which].cipher->open(out, both[which].context, in, n, tag, data, data_bytes, nonce,
-                                     key);
-}
-
-/* RFC 8439, section 2.8.2. A text that goes on begins with the same bytes. */
-static void bytes_of_the_standard(void **state)
+static void tags_of_the_standards(void **state)
 {
     static const char words[] = "Ladies and Gentlemen of the class of '99: If I could offer you "
                                 "only one tip for the future, sunscreen would be it.";
-    static const uint8_t data[] = {0x50, 0x51, 0x52, 0x53, 0xc0, 0xc1,
-                                   0xc2, 0xc3, 0xc4, 0xc5, 0xc6, 0xc7},
-                         first[] = {0xd3, 0x1a, 0x8d, 0x34, 0x64, 0x8e, 0x60, 0xdb},
-                         proof[] = {0x1a, 0xe1, 0x0b, 0x59, 0x4f, 0x09, 0xe2, 0x6a,
-                                    0x7e, 0x90, 0x2e, 0xcb, 0xd0, 0x60, 0x06, 0x91},
-                         number[] = {7, 0, 0, 0, 0x40, 0x41, 0x42, 0x43, 0x44, 0x45, 0x46, 0x47};
-    uint8_t tag[HKI_TAG];
-    needs_both();
-    for (uint8_t i = 0; i < HKI_KEY; i++)
-        key[i] = (uint8_t)(0x80 + i);
-    memcpy(nonce, number, sizeof number);
-    memcpy(text, words, sizeof words);
-    seal(0, sealed[0], tag, text, sizeof words - 1, data, sizeof data);
-    assert_memory_equal(sealed[0], first, sizeof first);
-    assert_memory_equal(tag, proof, sizeof proof);
-    seal(1, sealed[1], tag, text, MOST, data, sizeof data);
-    assert_memory_equal(sealed[1], sealed[0], sizeof words - 1);
+    needs_crypto();
+    memset(text, 0, 16); /* test case 2 of GCM's specification */
+    expect_tag(HKI_GCM, "00000000000000000000000000000000", "000000000000000000000000", "", 16,
+               "ab6e47d42cec13bdf53a67b21257bddf");
+    from_hex(text, "0001020304050607"); /* RFC 7253, appendix A */
+    expect_tag(HKI_OCB, "000102030405060708090a0b0c0d0e0f", "bbaa99887766554433221101",
+               "0001020304050607", 8, "5725bda0d3b4eb3a257c9af1f8f03009");
+    memcpy(text, words, sizeof words); /* RFC 8439, section 2.8.2 */
+    expect_tag(HKI_CHACHA, "808182838485868788898a8b8c8d8e8f909192939495969798999a9b9c9d9e9f",
+               "070000004041424344454647", "50515253c0c1c2c3c4c5c6c7", sizeof words - 1,
+               "1ae10b594f09e26a7e902ecbd0600691");
 }
 
-static void equal_bytes(void **state)
+static void a_change_is_refused_and_leaves_no_text(void **state)
 {
-    static const size_t sizes[] = {0, 1, 15, 16, 63, 64, 65, 255, 2047, 2048, 4097, MOST - 1, MOST};
-    needs_both();
+    static const uint8_t zeros[MOST];
+    uint8_t data[4] = {1, 2, 3, 4};
+    const struct iovec header = {data, sizeof data},
+                       pieces[2] = {{text, 21}, {text + 21, MOST - 21}};
+    needs_crypto();
     hki_random(text, sizeof text);
-    for (size_t k = 0; k < HKI_COUNT(sizes); k++) {
-        const size_t n = sizes[k];
-        uint8_t tag[2][HKI_TAG];
-        hki_random(key, sizeof key);
-        hki_random(nonce, sizeof nonce);
-        memcpy(sealed[1], text, n); /* one in place */
-        seal(0, sealed[0], tag[0], text, n, text, k);
-        seal(1, sealed[1], tag[1], sealed[1], n, text, k);
-        assert_memory_equal(sealed[0], sealed[1], n);
-        assert_memory_equal(tag[0], tag[1], HKI_TAG);
-        for (int which = 0; which < 2; which++) {
-            assert_true(opens(which, sealed[which], sealed[which], n, tag[!which], text, k));
-            assert_memory_equal(sealed[which], text, n);
+    for (hki_cipher cipher = HKI_OCB; cipher <= HKI_CHACHA; cipher++) {
+        hki_aead *sender = hki_aead_new(cipher, key, true);
+        hki_aead *receiver = hki_aead_new(cipher, key, false);
+        assert_true(hki_aead_encrypt(sender, nonce, header, pieces, sealed));
+        for (size_t at = 0; at < sizeof sealed + sizeof data; at++) {
+            uint8_t *byte = at < sizeof sealed ? &sealed[at] : &data[at - sizeof sealed];
+            *byte ^= 4;
+            assert_false(hki_aead_decrypt(receiver, nonce, header, sealed, MOST, out));
+            assert_memory_equal(out, zeros, MOST);
+            *byte ^= 4;
         }
+        assert_true(hki_aead_decrypt(receiver, nonce, header, sealed, MOST, sealed));
+        assert_memory_equal(sealed, text, MOST);
+        hki_aead_free(sender);
+        hki_aead_free(receiver);
     }
 }
 
-/* What does not fit its tag is refused, and no text of it remains. */
-static void each_refuses_what_was_changed(void **state)
+static void a_public_key_of_low_order_is_refused(void **state)
 {
-    static const uint8_t zeros[3000];
-    uint8_t tag[HKI_TAG], data[4] = "data", out[3000];
-    needs_both();
-    hki_random(text, sizeof text);
-    for (int which = 0; which < 2; which++) {
-        seal(!which, sealed[0], tag, text, sizeof out, data, sizeof data);
-        for (size_t at = 0; at < sizeof out + HKI_TAG + sizeof data; at++) {
-            uint8_t *byte = at < sizeof out             ? &sealed[0][at]
-                            : at < sizeof out + HKI_TAG ? &tag[at - sizeof out]
-                                                        : &data[at - sizeof out - HKI_TAG];
-            *byte ^= 4;
-            assert_false(opens(which, out, sealed[0], sizeof out, tag, data, sizeof data));
-            assert_memory_equal(out, zeros, sizeof out);
-            *byte ^= 4;
+    needs_crypto();
+    assert_false(hki_x25519(out, (uint8_t[HKI_KEY]){7}, (uint8_t[HKI_KEY]){0}));
+}
+
+static void a_connection_outlives_the_cleanup(void **state)
+{
+    needs_crypto();
+    void *library = dlopen("libcrypto.so.3", RTLD_NOW | RTLD_NOLOAD);
+    SKIP_IF(!library, "needs OpenSSL 3");
+    void (*clean_up)(void);
+    memcpy(&clean_up, &(void *){dlsym(library, "OPENSSL_cleanup")}, sizeof clean_up);
+    for (hki_cipher cipher = HKI_OCB; cipher <= HKI_CHACHA; cipher++) {
+        const pid_t child = fork();
+        if (child) {
+            assert_int_equal(exit_code(child), 0);
+            continue;
         }
-        assert_true(opens(which, out, sealed[0], sizeof out, tag, data, sizeof data));
-        assert_memory_equal(out, text, sizeof out);
+        const struct iovec none = {0}, pieces[2] = {{text, MOST}};
+        hki_aead *sender = hki_aead_new(cipher, key, true);
+        hki_aead *receiver = hki_aead_new(cipher, key, false);
+        clean_up();
+        MUST(hki_aead_encrypt(sender, nonce, none, pieces, sealed));
+        MUST(hki_aead_decrypt(receiver, nonce, none, sealed, MOST, out));
+        hki_aead_free(sender);
+        hki_hmac_sha256(out, text, 8, key);
+        MUST(!hki_aead_new(cipher, key, true) && !hki_x25519(out, key, (uint8_t[HKI_KEY]){9}));
+        _exit(0);
     }
 }
 
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(bytes_of_the_standard),
-        cmocka_unit_test(equal_bytes),
-        cmocka_unit_test(each_refuses_what_was_changed),
+        cmocka_unit_test(tags_of_the_standards),
+        cmocka_unit_test(a_change_is_refused_and_leaves_no_text),
+        cmocka_unit_test(a_public_key_of_low_order_is_refused),
+        cmocka_unit_test(a_connection_outlives_the_cleanup),
     };
-    return cmocka_run_group_tests(tests, load, unload);
+    return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -2,7 +2,7 @@
  *
  * Two ranks prove to each other that they know the same key, and agree on fresh keys for what
  * follows. The protocol is Noise_NNpsk0_25519_ChaChaPoly_SHA256, unchanged (noiseprotocol.org,
- * revision 34). These are pure functions over bytes, without sockets or allocation.
+ * revision 34). These are pure functions over bytes, without sockets.
  *
  *     dialer -> listener    hello 64 (not hidden, but proven with all that follows) | key 32 | tag
  * 16 listener -> dialer    key 32 | answer 8 | tag 16 dialer -> listener    tag 16
@@ -13,7 +13,7 @@
 #ifndef HKI_NOISE_H
 #define HKI_NOISE_H
 
-#include "secure/sodium.h"
+#include "secure/libcrypto.h"
 
 #define HKI_NOISE_HELLO 64
 #define HKI_NOISE_ANSWER 8
@@ -23,7 +23,6 @@
 
 /* The names in brackets are those of the specification. */
 typedef struct hki_noise {
-    const hki_sodium *sodium;
     uint8_t hash[HKI_KEY], chain[HKI_KEY], key[HKI_KEY];    /* h, ck, k */
     uint64_t nonce;                                         /* n */
     uint8_t secret[HKI_KEY], own[HKI_KEY], theirs[HKI_KEY]; /* e with its secret half, re */
@@ -35,21 +34,19 @@ typedef struct hki_noise_keys {
 } hki_noise_keys;
 
 /* ---- The exchange. `secret` is 32 random bytes, used once. false: refuse, and keep nothing. */
-void hki_noise_dial(hki_noise *, const hki_sodium *, const uint8_t key[HKI_KEY],
-                    const uint8_t secret[HKI_KEY], const uint8_t hello[HKI_NOISE_HELLO],
-                    uint8_t one[HKI_NOISE_1]);
+void hki_noise_dial(hki_noise *, const uint8_t key[HKI_KEY], const uint8_t secret[HKI_KEY],
+                    const uint8_t hello[HKI_NOISE_HELLO], uint8_t one[HKI_NOISE_1]);
 /* Does who sent message 1 know the key, or repeat somebody who does? */
-bool hki_noise_hear(hki_noise *, const hki_sodium *, const uint8_t key[HKI_KEY],
-                    const uint8_t one[HKI_NOISE_1]);
+bool hki_noise_hear(hki_noise *, const uint8_t key[HKI_KEY], const uint8_t one[HKI_NOISE_1]);
 bool hki_noise_answer(hki_noise *, const uint8_t secret[HKI_KEY],
                       const uint8_t answer[HKI_NOISE_ANSWER], uint8_t two[HKI_NOISE_2],
                       hki_noise_keys *);
 bool hki_noise_finish(hki_noise *, const uint8_t two[HKI_NOISE_2], uint8_t answer[HKI_NOISE_ANSWER],
                       uint8_t three[HKI_NOISE_3], hki_noise_keys *);
-bool hki_noise_admit(const hki_sodium *, const hki_noise_keys *, const uint8_t three[HKI_NOISE_3]);
+bool hki_noise_admit(const hki_noise_keys *, const uint8_t three[HKI_NOISE_3]);
 
 /* ---- Its steps, for the test against published vectors. Texts have at most 64 bytes. */
-void hki_noise_begin(hki_noise *, const hki_sodium *, const uint8_t *prologue, size_t n);
+void hki_noise_begin(hki_noise *, const uint8_t *prologue, size_t n);
 void hki_noise_mix_key(hki_noise *, const uint8_t key[HKI_KEY]);               /* psk */
 void hki_noise_make(hki_noise *, const uint8_t secret[HKI_KEY]);               /* e, of this side */
 void hki_noise_mix_public(hki_noise *, const uint8_t public[HKI_KEY]);         /* e, of either */
@@ -58,7 +55,10 @@ void hki_noise_seal(hki_noise *, const uint8_t *text, size_t n, uint8_t *out); /
 bool hki_noise_open(hki_noise *, const uint8_t *sealed, size_t n, uint8_t *text);
 void hki_noise_split(const hki_noise *, uint8_t first[HKI_KEY], uint8_t second[HKI_KEY]);
 
+/* ChaCha20-Poly1305 of message `count` under a key; `out` gets n + HKI_TAG bytes. */
+void hki_noise_encrypt(const uint8_t key[HKI_KEY], uint64_t count, struct iovec data,
+                       const void *text, size_t n, uint8_t *out);
 /* The nonce of message n under a key of the exchange. */
-void hki_noise_count(uint64_t n, uint8_t nonce[16]);
+void hki_noise_count(uint64_t n, uint8_t nonce[HKI_NONCE]);
 
 #endif

@@ -8,22 +8,17 @@
 
 enum { ONE = HKI_NOISE_1, TWO = HKI_NOISE_2, THREE = HKI_NOISE_3, ALL = ONE + TWO + THREE };
 
-static const hki_sodium *sodium;
 static uint8_t key[HKI_KEY];
 static const uint8_t hello[HKI_NOISE_HELLO] = "rank 1 greets rank 2";
 static const uint8_t answer[HKI_NOISE_ANSWER] = "welcome";
 
 static int load(void **state)
 {
-    sodium = hki_sodium_get();
     hki_random(key, sizeof key);
     return 0;
 }
 
-static void needs_sodium(void)
-{
-    SKIP_IF(!sodium, "no libsodium");
-}
+static void needs_crypto(void) { SKIP_IF(!hki_crypto_load(), "no libcrypto"); }
 
 static size_t from_hex(const char *text, uint8_t *out)
 {
@@ -51,10 +46,10 @@ static void published_vector(void **state)
     const uint8_t *first = (const uint8_t *)"Ludwig von Mises";
     const uint8_t *second = (const uint8_t *)"Murray Rothbard";
     hki_noise a, b;
-    needs_sodium();
+    needs_crypto();
     from_hex("54686973206973206d7920417573747269616e20706572737065637469766521", psk);
-    hki_noise_begin(&a, sodium, prologue, 9);
-    hki_noise_begin(&b, sodium, prologue, 9);
+    hki_noise_begin(&a, prologue, 9);
+    hki_noise_begin(&b, prologue, 9);
     hki_noise_mix_key(&a, psk);
     hki_noise_mix_key(&b, psk);
     from_hex("893e28b9dc6ca8d611ab664754b8ceb7bac5117349a4439a6b0569da977c464a", one);
@@ -83,11 +78,8 @@ static void published_vector(void **state)
     expect("f4d03dc34495c95729ea6de9e1b59004b59733102488b3e24bc441e0be208eaf", a.hash, HKI_KEY);
     assert_memory_equal(a.hash, b.hash, HKI_KEY);
 
-    uint8_t nonce[16];
     hki_noise_split(&a, one, two);
-    hki_noise_count(0, nonce);
-    sodium->chacha.seal(sealed, sealed + 11, NULL, (const uint8_t *)"F. A. Hayek", 11, NULL, 0,
-                        NULL, nonce, one);
+    hki_noise_encrypt(one, 0, (struct iovec){0}, "F. A. Hayek", 11, sealed);
     expect("e632c3763d7669067383433197a3baddf146e9e70ad4b4e9e59e0f", sealed, 27);
 }
 
@@ -108,23 +100,23 @@ static int exchange(sides *s, int change, uint8_t mask, const uint8_t theirs[HKI
     uint8_t secret[HKI_KEY], got[HKI_NOISE_ANSWER];
     uint8_t *one = s->wire, *two = one + ONE, *three = two + TWO;
     fresh(secret);
-    hki_noise_dial(&s->dialer, sodium, key, secret, hello, one);
+    hki_noise_dial(&s->dialer, key, secret, hello, one);
     if (change >= 0 && change < ONE) one[change] ^= mask;
     fresh(secret);
-    if (!hki_noise_hear(&s->listener, sodium, theirs, one) ||
+    if (!hki_noise_hear(&s->listener, theirs, one) ||
         !hki_noise_answer(&s->listener, secret, answer, two, &s->theirs))
         return 0;
     if (change >= ONE && change < ONE + TWO) s->wire[change] ^= mask;
     if (!hki_noise_finish(&s->dialer, two, got, three, &s->ours)) return 0;
     assert_memory_equal(got, answer, sizeof got);
     if (change >= ONE + TWO) s->wire[change] ^= mask;
-    return 1 + 2 * hki_noise_admit(sodium, &s->theirs, three);
+    return 1 + 2 * hki_noise_admit(&s->theirs, three);
 }
 
 static void equal_keys(void **state)
 {
     sides s;
-    needs_sodium();
+    needs_crypto();
     assert_int_equal(exchange(&s, -1, 0, key), 3);
     assert_memory_equal(s.ours.out, s.theirs.in, HKI_KEY);
     assert_memory_equal(s.ours.in, s.theirs.out, HKI_KEY);
@@ -135,7 +127,7 @@ static void other_keys(void **state)
 {
     sides s;
     uint8_t other[HKI_KEY] = {0};
-    needs_sodium();
+    needs_crypto();
     assert_int_equal(exchange(&s, -1, 0, other), 0);
     memcpy(other, key, HKI_KEY);
     other[HKI_KEY - 1] ^= 1;
@@ -146,7 +138,7 @@ static void other_keys(void **state)
 static void every_bit_counts(void **state)
 {
     sides s;
-    needs_sodium();
+    needs_crypto();
     for (int bit = 0; bit < 8 * ALL; bit++)
         assert_int_equal(exchange(&s, bit / 8, (uint8_t)(1 << bit % 8), key),
                          bit < 8 * (ONE + TWO) ? 0 : 1);
@@ -159,12 +151,12 @@ static void repetition(void **state)
     hki_noise again;
     hki_noise_keys keys;
     uint8_t secret[HKI_KEY], two[TWO];
-    needs_sodium();
+    needs_crypto();
     assert_int_equal(exchange(&s, -1, 0, key), 3);
     fresh(secret);
-    assert_true(hki_noise_hear(&again, sodium, key, s.wire));
+    assert_true(hki_noise_hear(&again, key, s.wire));
     assert_true(hki_noise_answer(&again, secret, answer, two, &keys));
-    assert_false(hki_noise_admit(sodium, &keys, s.wire + ONE + TWO));
+    assert_false(hki_noise_admit(&keys, s.wire + ONE + TWO));
 }
 
 /* A dialer is answered with its own words, or with those of another exchange. */
@@ -174,16 +166,16 @@ static void reflection(void **state)
     hki_noise dialer;
     hki_noise_keys keys;
     uint8_t secret[HKI_KEY], one[ONE], two[TWO] = {0}, three[THREE], got[HKI_NOISE_ANSWER];
-    needs_sodium();
+    needs_crypto();
     assert_int_equal(exchange(&s, -1, 0, key), 3);
     fresh(secret);
-    hki_noise_dial(&dialer, sodium, key, secret, hello, one);
+    hki_noise_dial(&dialer, key, secret, hello, one);
     memcpy(two, one + HKI_NOISE_HELLO, HKI_KEY + HKI_TAG);
     assert_false(hki_noise_finish(&dialer, two, got, three, &keys));
-    hki_noise_dial(&dialer, sodium, key, secret, hello, one);
+    hki_noise_dial(&dialer, key, secret, hello, one);
     assert_false(hki_noise_finish(&dialer, s.wire + ONE, got, three, &keys));
     memset(two, 0, sizeof two); /* a key that would make the shared one zero */
-    hki_noise_dial(&dialer, sodium, key, secret, hello, one);
+    hki_noise_dial(&dialer, key, secret, hello, one);
     assert_false(hki_noise_finish(&dialer, two, got, three, &keys));
 }
 

@@ -37,7 +37,7 @@ for word in off 0 False $'no\r' "'off'"; do
     job HOCKET_{TRACE,TUNE,DEBUG,DEBUG_FILE,STATS,WIRE,ALGO,PACE,SECRET_FILE}="$word"
     [[ $log != *hocket* && -z $(ls) ]] || fail "$word: $log $(ls)"
     HOCKET_TUNE=$word hocket info tune | grep -q 'equally fast' || fail "HOCKET_TUNE=$word"
-    HOCKET_LIBSODIUM=$word hocket info | grep -q '^libsodium *not' || fail "HOCKET_LIBSODIUM=$word"
+    HOCKET_LIBCRYPTO=$word hocket info | grep -q '^libcrypto *not' || fail "HOCKET_LIBCRYPTO=$word"
 done
 for word in 1 default auto; do
     job HOCKET_TRACE=$word

@@ -86,14 +86,14 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
         return
     assert codes == [3, 3] and "version" in errors[new_rank], errors
     # The bootstrap root words the error, and names the releases only from 0.6 on.
-    if old.version == "0.9":  # only its wire version differs
-        assert all("(wire 6)" in error for error in errors), errors
+    if old.version == "0.9":
+        assert all(re.search(r"5 \((release )?0\.9", error) for error in errors), errors
     elif old.version not in ("0.1", "0.2", "0.3", *(("0.4", "0.5") if new_rank else ())):
         assert all(re.search(r"4 \((release )?0\.4 ", error) for error in errors), errors
 
 
 @pytest.mark.parametrize("new_rank", [0, 1])
-@pytest.mark.parametrize("security", ["default", "secret", "old lacks libsodium", "new lacks it"])
+@pytest.mark.parametrize("security", ["default", "secret", "old lacks libsodium", "new lacks OpenSSL"])
 def test_mixed_job_is_refused_over_tcp(
     old: Release, new: Release, new_rank: int, security: str
 ) -> None:
@@ -107,7 +107,8 @@ def test_mixed_job_is_refused_over_tcp(
     for rank in range(2):
         name, release = ("new", new) if rank == new_rank else ("old", old)
         env = f"{job} HOCKET_RANK={rank} LD_LIBRARY_PATH={release.build}"
-        env += " HOCKET_LIBSODIUM=/nowhere" if security.startswith(name) else ""
+        lacks = {"old": " HOCKET_LIBSODIUM=off", "new": " HOCKET_LIBCRYPTO=off HOCKET_SECURITY=off"}
+        env += lacks[name] if security.startswith(name) else ""
         script += f"(ip netns exec host{rank} env {env} {binary}; echo exit $?) > {name} 2>&1 & "
     testbed = [sys.executable, ROOT / "tests/support/testbed.py", "run", "2"]
     if subprocess.run([*testbed, "sh", "-c", script + "wait"], check=False).returncode == 77:

@@ -67,13 +67,15 @@ def reset_connections(host):
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("action", ["DROP", REFUSE])
 @pytest.mark.parametrize(
-    "setting", ["SECURITY=private", "LIBSODIUM=off", "SOCKETS=8", "TUNE=off", "LOSSLESS=on"]
+    "setting", ["SECURITY=private", "LIBCRYPTO=off", "SOCKETS=8", "TUNE=off", "LOSSLESS=on"]
 )
 @isolated
 def test_a_host_that_accepts_no_connections(action, setting, build, tmp_path):
     hosts(3)
     block(1, f"-i eth0 -p tcp --syn -j {action}")
     variables = dict([f"HOCKET_{setting}".split("=")])
+    if "LIBCRYPTO" in setting:
+        variables.update(job.libcrypto("off"))
     if "private" in setting:
         variables["HOCKET_SECRET_FILE"] = secret = tmp_path / "secret"
         secret.touch(0o600)

@@ -88,12 +88,12 @@ def test_the_local_rank_is_stopped():
             has_key = any(file.read(16)[8:])
             file.write(bytes(32))
         if not has_key:
-            pytest.skip("a query with a wrong key needs libsodium")
+            pytest.skip("a query with a wrong key needs libcrypto")
         assert job.ask("why")["ranks"][1]["call"] is None
 
 
-def test_a_cycle_without_libsodium():
-    with Job("order", victim=1, hosts=[4, 5], HOCKET_LIBSODIUM="off") as job:
+def test_a_cycle_without_libcrypto():
+    with Job("order", victim=1, hosts=[4, 5], HOCKET_LIBCRYPTO="off", HOCKET_SECURITY="off") as job:
         job.await_output()
         assert job.await_cause("wait_cycle", [0, 1])["partial"] is None
 

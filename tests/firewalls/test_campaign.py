@@ -60,8 +60,10 @@ def draw(seed):
     addresses = [[a.format(h) for a in further if chance.random() < 0.3] for h in range(n)]
     has_proxies = firewall not in ("as_gloo", "cut") and chance.random() < 0.6
     proxied = chance.sample(range(n), chance.randint(1, min(n, 3))) if has_proxies else []
-    setting = chance.choice(["SECURITY=private", "LIBSODIUM=off", "SOCKETS=4", "TUNE=off"])
+    setting = chance.choice(["SECURITY=private", "LIBCRYPTO=off", "SOCKETS=4", "TUNE=off"])
     variables = dict([f"HOCKET_{setting}".split("=")])
+    if "HOCKET_LIBCRYPTO" in variables:
+        variables.update(job.libcrypto("off"))
     if firewall not in ("as_gloo", "cut") and chance.random() < 0.5:
         variables["HOCKET_REPLACE"] = "gloo"
     blocked = draw_blocked(chance, firewall, n, placement[0])

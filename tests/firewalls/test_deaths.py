@@ -38,10 +38,10 @@ def expect_loss(hocket, victim, call):
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.parametrize("libsodium", ["on", "off"])
+@pytest.mark.parametrize("libcrypto", ["on", "off"])
 @pytest.mark.parametrize("victim, pause_s", [(2, 0), (2, 0.3), (3, 0), (3, 0.3)])
 @isolated
-def test_an_early_death_behind_a_firewall(victim, pause_s, libsodium, build):
+def test_an_early_death_behind_a_firewall(victim, pause_s, libcrypto, build):
     """Only the last rank has dialed rank 0 by then."""
 
     def work(hocket, comm):
@@ -52,7 +52,7 @@ def test_an_early_death_behind_a_firewall(victim, pause_s, libsodium, build):
 
     hosts(4)
     block(victim, DROP)
-    run(build, 4, victim, work, HOCKET_LIBSODIUM=libsodium)
+    run(build, 4, victim, work, **job.libcrypto(libcrypto))
 
 
 @isolated
@@ -70,11 +70,11 @@ def test_an_early_destroy_behind_a_firewall(build):
 
 
 @pytest.mark.sampled(2)
-@pytest.mark.parametrize("libsodium", ["on", "off"])
+@pytest.mark.parametrize("libcrypto", ["on", "off"])
 @pytest.mark.parametrize("sidecar_s", [0, 1, 600], ids=["killed", "deleted", "never closed"])
 @pytest.mark.parametrize("barriers", [0, 3])
 @isolated
-def test_a_death_behind_a_sidecar(barriers, sidecar_s, libsodium, build):
+def test_a_death_behind_a_sidecar(barriers, sidecar_s, libcrypto, build):
     """The address of a deleted pod goes silent, and the sidecar closes after `sidecar_s`."""
 
     def work(hocket, comm):
@@ -87,7 +87,7 @@ def test_a_death_behind_a_sidecar(barriers, sidecar_s, libsodium, build):
         expect_loss(hocket, 1, comm.barrier)
 
     hosts(2)
-    run(build, 2, 1, work, sidecar_s or 1, HOCKET_LIBSODIUM=libsodium)
+    run(build, 2, 1, work, sidecar_s or 1, **job.libcrypto(libcrypto))
 
 
 @pytest.mark.full

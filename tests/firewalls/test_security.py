@@ -52,10 +52,10 @@ def packets_with(host, pattern):
     )
 
 
-@pytest.mark.parametrize("security", ["secret", "private"])
+@pytest.mark.parametrize("security", ["secret", "default"])
 @pytest.mark.parametrize("way", ["closed_root", "closed_later", "reopened"])
 @isolated
-def test_only_private_hides_the_data(way, security, build, tmp_path):
+def test_the_default_hides_the_data(way, security, build, tmp_path):
     """The bootstrap's tables, which name each host, are encrypted in either case."""
     hosts(2)
     torch, paused = import_torch(build), mmap.mmap(-1, 2)
@@ -89,7 +89,7 @@ def test_only_private_hides_the_data(way, security, build, tmp_path):
             close_host(1)
         paused[:] = bytes(2)
         assert ranks.wait() == [0, 0]
-    assert [count() > 0 for count in texts] == [security != "private"] * 2
+    assert [count() > 0 for count in texts] == [security == "secret"] * 2
     assert tables() == 0
 
 

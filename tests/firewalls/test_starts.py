@@ -16,7 +16,7 @@ from isolation import block, hosts, isolated, need, shell
 LIMIT = datetime.timedelta(seconds=20)
 STORE_PORT = 29500
 ONE_NODE = {"RANK": 0, "WORLD_SIZE": 1, "LOCAL_WORLD_SIZE": 1, "TORCHELASTIC_RUN_ID": "none"}
-LIBSODIUM = pytest.mark.parametrize("libsodium", ["on", "off"])
+LIBCRYPTO = pytest.mark.parametrize("libcrypto", ["on", "off"])
 
 
 def load(build, module="hocket"):
@@ -150,11 +150,11 @@ def sidecar(owner, host, connect_s=1.0):
     IdleProxy(owner, host, False, STORE_PORT, connect_s)
 
 
-@LIBSODIUM
+@LIBCRYPTO
 @isolated
-def test_a_rank_behind_a_sidecar_waits_for_rank_0(libsodium, build):
+def test_a_rank_behind_a_sidecar_waits_for_rank_0(libcrypto, build):
     hosts(2)
-    hocket, variables = load(build), {**job.bootstrap_on(0), "HOCKET_LIBSODIUM": libsodium}
+    hocket, variables = load(build), {**job.bootstrap_on(0), **job.libcrypto(libcrypto)}
 
     def work(rank):
         time.sleep(0 if rank else 2)
@@ -214,9 +214,9 @@ def test_a_wrong_secret_behind_a_sidecar_is_refused(build, tmp_path):
 
 
 @pytest.mark.sampled(1)
-@pytest.mark.parametrize("libsodium, connect_s", [("on", 1), ("on", 600), ("off", 1)])
+@pytest.mark.parametrize("libcrypto, connect_s", [("on", 1), ("on", 600), ("off", 1)])
 @isolated
-def test_a_sidecar_accepts_at_an_address_that_leads_nowhere(libsodium, connect_s, build, tmp_path):
+def test_a_sidecar_accepts_at_an_address_that_leads_nowhere(libcrypto, connect_s, build, tmp_path):
     hosts(2)
     hocket = load(build)
     shell("ip -n host0 addr flush dev eth0")
@@ -225,7 +225,7 @@ def test_a_sidecar_accepts_at_an_address_that_leads_nowhere(libsodium, connect_s
     block(0, "-d 10.77.0.100 -p tcp --syn -j DROP")
     with job.Job() as owner:
         sidecar(owner, 1, connect_s)
-        run([0, 1], by_file(hocket, tmp_path), {"HOCKET_LIBSODIUM": libsodium})
+        run([0, 1], by_file(hocket, tmp_path), job.libcrypto(libcrypto))
 
 
 @isolated

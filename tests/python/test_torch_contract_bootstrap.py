@@ -164,9 +164,10 @@ def test_tls_contradicts_a_weaker_setting(tmp_path):
 
 
 def tls_in_a_subgroup(rank, ranks, place):
+    os.environ["HOCKET_SECURITY"] = "off"
     start(rank, ranks, place, "gloo")
     os.environ.update(TLS)
-    with pytest.raises(hocket.Invalid, match="not encrypted: set HOCKET_SECURITY=private"):
+    with pytest.raises(hocket.Invalid, match="off has none: set HOCKET_SECURITY=private"):
         dist.new_group()
     stop()
 

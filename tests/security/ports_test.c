@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Strangers at the TCP ports of a job that runs. They reach every port, and read the network. The
- * ranks go on, with right sums and few descriptors more. Without libsodium the same acts succeed,
+ * ranks go on, with right sums and few descriptors more. Without libcrypto the same acts succeed,
  * so they reach what they attack. Needs root, for a network of its own. */
 #include "processes.h"
 
@@ -205,13 +205,13 @@ static int open_network(void **state)
 }
 
 /* Asked in a child: the library is looked for once in each process. */
-static int has_sodium(int rank, int ranks, int out) { return hki_sodium_get() ? FINE : FAILED; }
+static int has_crypto(int rank, int ranks, int out) { return hki_crypto_load() ? FINE : FAILED; }
 
 static void run(world *w, void (*what)(void), bool proofs)
 {
     char packet[1];
     SKIP_IF(wire <= 0, "needs root and network namespaces");
-    if (!proofs) setenv("HOCKET_LIBSODIUM", "/nowhere", 1);
+    if (!proofs) setenv("HOCKET_LIBCRYPTO", "/nowhere", 1);
     while (recv(wire, packet, sizeof packet, MSG_DONTWAIT) > 0) {
     }
     attack = what;
@@ -220,7 +220,7 @@ static void run(world *w, void (*what)(void), bool proofs)
     run_world(w, RANKS + 1, with_strangers);
     close_pair(to_stranger);
     close_pair(to_ranks);
-    unsetenv("HOCKET_LIBSODIUM");
+    unsetenv("HOCKET_LIBCRYPTO");
     expect(w, STRANGER, FINE, NULL);
 }
 
@@ -237,8 +237,8 @@ static void a_flood(void **state)
 static void a_forged_failure(void **state)
 {
     world w;
-    run_world(&w, 1, has_sodium);
-    SKIP_IF(w.code[0], "needs libsodium");
+    run_world(&w, 1, has_crypto);
+    SKIP_IF(w.code[0], "needs libcrypto");
     run(&w, forge_a_failure, true);
     expect_others(&w, STRANGER, FINE, NULL);
     run(&w, forge_a_failure, false);

@@ -6,7 +6,7 @@
 #include "processes.h"
 
 #include "os/os.h"
-#include "secure/sodium.h"
+#include "secure/libcrypto.h"
 
 #include <arpa/inet.h>
 #include <net/if.h>
@@ -61,8 +61,8 @@ static bool overheard(const char *security)
 
 static void a_reader_of_the_network(void **state)
 {
-    SKIP_IF(!hki_sodium_get() || geteuid() || unshare(CLONE_NEWNET),
-            "needs libsodium, root and network namespaces");
+    SKIP_IF(!hki_crypto_load() || geteuid() || unshare(CLONE_NEWNET),
+            "needs libcrypto, root and network namespaces");
     setenv("HOCKET_TRANSPORT", "tcp", 1);
     assert_true(overheard("default"));
     assert_false(overheard("private"));

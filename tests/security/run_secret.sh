@@ -1,7 +1,7 @@
 #!/bin/bash
 # SPDX-License-Identifier: Apache-2.0
-# Ranks on two hosts with a secret, without one, and with different ones; without libsodium; with
-# files that are no secret. In namespaces of its own; exit code 77 where there can be none.
+# Ranks on two hosts with one secret, with none yet, and with different ones; without libcrypto;
+# with files that are no secret. In namespaces of its own; exit code 77 where there can be none.
 . "$(dirname "$0")/../support/common.sh"
 [ "$(id -u)" = 0 ] || { echo "SKIP: needs root"; exit 77; }
 use_testbed 2
@@ -20,11 +20,6 @@ quiet() { ! grep WARN "$work/$1.out" || fail "rank $1 warns"; }
 head -c 32 /dev/urandom | base64 > "$work/one"
 head -c 32 /dev/urandom | base64 > "$work/other"
 chmod 600 "$work/one" "$work/other"
-on 0
-on 1
-ended "no secret" 0 0
-said 0 "ranks on 2 hosts and no secret: until all have come, whoever reaches port 29500"
-quiet 1
 on 0 HOCKET_SECRET_FILE="$work/one"
 on 1 HOCKET_SECRET_FILE="$work/one"
 ended "the same secret" 0 0
@@ -39,63 +34,94 @@ grep -rqFf "$work/one" "$work"/*.out "$work/trace" && fail "the secret is in a l
 on 0 HOCKET_SECRET_FILE="$work/one" HOCKET_INIT_TIMEOUT=2
 on 1 HOCKET_SECRET_FILE="$work/other"
 ended "different secrets" 3 3
-said 0 "refused a process at 10.77.0.2: it has another secret"
-said 1 "it has another secret, or none. Put the same secret file on each host"
-on 0 HOCKET_SECRET_FILE="$work/one" HOCKET_INIT_TIMEOUT=2
-on 1
-ended "a secret on rank 0 only" 3 3
-said 0 "refused a process at 10.77.0.2: it has no secret file"
-said 1 "it has a secret, this one has none"
-on 0 HOCKET_INIT_TIMEOUT=2
-on 1 HOCKET_SECRET_FILE="$work/one"
-ended "a secret on rank 1 only" 3 3
-said 0 "refused a process at 10.77.0.2: it has a secret file, and this host has none"
+said 0 "refused a process at 10.77.0.2: it lacks this host's secret file"
+said 1 "10.77.0.1 has another secret: copy that host's to HOCKET_SECRET_FILE"
 
-# Without a secret he would be rank 1, as "no secret" shows.
-on 0 HOCKET_SECRET_FILE="$work/one"
-on 1 HOCKET_RANK=1 HOCKET_INIT_TIMEOUT=2
-wait "${ranks[1]}"
-on 1 HOCKET_RANK=1 HOCKET_SECRET_FILE="$work/one"
-ended "a stranger comes before rank 1" 0 3 0
+# ---- The file in the home folder
+place=.config/hocket/secret
+homes() { rm -rf "$work"/home? && mkdir "$work"/home{0,1}; }
+at_home() { on "$1" HOME="$work/home$1" "${@:2}"; }
+created_nothing() { [ -z "$(find "$work"/home? -mindepth 1)" ] || fail "$1 has created a file"; }
 
-on 0 HOCKET_SECURITY=secret
-on 1 HOCKET_SECURITY=secret
-ended "a secret is wanted, and there is none" 3 3
-said 0 "HOCKET_SECURITY is set, but ranks on several hosts have no secret: put the same secret file"
-said 1 "HOCKET_SECURITY is set, but ranks on several hosts have no secret: put the same secret file"
-for file in off "$work/one"; do
-    for n in 0 1; do
-        rank ip netns exec host$n env HOCKET_SECURITY=secret HOCKET_SECRET_FILE="$file" \
-            by_id $n 2 "$work/${file##*/}.id"
-    done
-    ended "an id, and the secret file $file" 0 0
-    if [ "$file" = off ]; then said 0 "no secret file: whoever can read"; else quiet 0; fi
-done
-mkdir -p "$HOME/.config/hocket"
-cp "$work/one" "$HOME/.config/hocket/secret"
-on 0 HOCKET_SECURITY=secret
-on 1 HOCKET_SECURITY=secret
-ended "a secret in its usual place" 0 0
+homes
+for n in 0 1; do on $n HOME="$work/home0"; done
+ended "one home folder" 0 0
 quiet 0
-rm -r "$HOME/.config"
+[ "$(stat -c %a "$work/home0/$place")" = 600 ] || fail "others can read the secret"
+at_home 0
+at_home 1 HOCKET_RANK=1
+wait "${ranks[1]}"
+cp -p "$work/home0/$place" "$work/home1/$place"
+at_home 1 HOCKET_RANK=1
+ended "a host with another home folder, before and after the copy" 0 3 0
+said 1 ".scp -p 10.77.0.1:$place ~/$place.. Or set HOCKET_SECURITY=off on all ranks"
 
-# ---- libsodium
-on 0
-on 1 HOCKET_LIBSODIUM=/nowhere
-ended "no secret, and no libsodium on one host" 0 0
-said 0 "has no libsodium: whoever reaches the ports of this job can take a rank's place"
-on 0 HOCKET_LIBSODIUM=/nowhere
+sed -i 's/.$/x/' "$work/home1/$place"
+for n in 0 1; do at_home $n HOCKET_SECURITY=off; done
+ended "off ignores the files" 0 0
+quiet 0
+by_ids() {
+    for n in 0 1; do
+        rank ip netns exec host$n env HOME="$work/home$n" HOCKET_INIT_TIMEOUT=2 by_id $n 2 "$work/$1"
+    done
+}
+by_ids generated.id
+ended "an id ignores generated files" 0 0
+cp "$work/one" "$work/home0/$place"
+by_ids written.id
+ended "an id does not replace the user's file" 3 3
+homes
+by_ids none.id
+ended "an id alone" 0 0
+created_nothing "a job with an id"
+for n in 0 1; do on 0 HOME="$work/home$n" HOCKET_TRANSPORT=tcp; done
+ended "one host" 0 0
+for n in 0 1; do on 0 HOME=/proc HOCKET_TRANSPORT=tcp HOCKET_LIBCRYPTO=off; done
+ended "one host without a home folder or libcrypto" 0 0
+created_nothing "a job on one host"
+
+printf 'root:x:0:0::%s:/bin/sh\n' "$work/home0" > "$work/passwd"
+mount --bind "$work/passwd" /etc/passwd
+on 0 HOME=
+on 1 HOME="$work/home0"
+ended "no HOME" 0 0
+umount /etc/passwd
+
+# broken NAME TEXT VARIABLE...: rank 0 fails with that text once another host comes
+broken() {
+    at_home 0 "${@:3}"
+    at_home 1
+    ended "$1" 3 3
+    said 0 "$2"
+    said 1 "10.77.0.1 has no usable secret file or libcrypto"
+}
+ln -sf "$work/nowhere" "$work/home0/$place"
+broken "a dangling link" "the secret file $work/home0/$place: No such file"
+broken "a read-only home" "cannot create the secret file /proc/$place.*SECURITY=off" HOME=/proc
+broken "no file" "HOCKET_SECRET_FILE is off, but" HOCKET_SECRET_FILE=off
+broken "no libcrypto" "this host has no usable libcrypto.*libssl3" HOCKET_LIBCRYPTO=off
+
+# ---- Ranks never settle for less
+for level in off secret private; do
+    on 0 HOCKET_INIT_TIMEOUT=1
+    on 1 HOCKET_SECURITY=$level
+    ended "$level on rank 1 only" 3 3
+    said 1 "HOCKET_SECURITY differs: default .*, $level"
+done
+on 0 HOCKET_SECURITY=off HOCKET_INIT_TIMEOUT=1 HOCKET_LIBCRYPTO=off
 on 1
-ended "no secret, and no libsodium on rank 0's host" 0 0
-said 0 "has no libsodium: whoever reaches the ports of this job can take a rank's place"
-on 0 HOCKET_SECRET_FILE="$work/one" HOCKET_INIT_TIMEOUT=1
-on 1 HOCKET_SECRET_FILE="$work/one" HOCKET_LIBSODIUM=/nowhere
-ended "a secret, and no libsodium on one host" 3 3
-said 1 "this host has no libsodium, by which ranks .* prove .*: install it"
-on 0 HOCKET_SECRET_FILE="$work/one" HOCKET_LIBSODIUM=/nowhere HOCKET_INIT_TIMEOUT=2
-on 1 HOCKET_SECRET_FILE="$work/one"
-ended "a secret, and no libsodium on rank 0's host" 3 3
-said 0 "refused a process at 10.77.0.2: this host has no libsodium"
+ended "off on rank 0 only" 3 3
+said 1 "HOCKET_SECURITY differs: off at 10.77.0.1, default here"
+on 0 HOCKET_INIT_TIMEOUT=1
+on 1 HOCKET_LIBCRYPTO=off
+ended "no libcrypto on rank 1's host" 3 3
+said 1 "this host has no usable libcrypto: install OpenSSL"
+on 0 HOCKET_SECURITY=off
+on 1 HOCKET_SECURITY=off HOCKET_LIBCRYPTO=off
+ended "off, and no libcrypto on rank 1's host" 0 0
+on 0 HOCKET_SECURITY=off HOCKET_LIBCRYPTO=off
+on 1 HOCKET_SECURITY=off
+ended "off, and no libcrypto on rank 0's host" 0 0
 
 # ---- Files that are no secret
 
@@ -117,3 +143,7 @@ chown 65534 "$work/file"
 bad "a file of another user" "belongs to another user"
 (umask 077; echo password > "$work/file")
 bad "a password" "is too short for a secret: write at least 32 random bytes"
+(umask 077; printf '%40s\r\n' > "$work/file")
+bad "white space" "is blank"
+(umask 077; head -c 32 /dev/zero > "$work/file")
+bad "zeros" "is blank"

@@ -76,7 +76,7 @@ static void it_is_forgotten(void **state)
     world w;
     char byte;
     uint16_t port = 0;
-    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     snprintf(file, sizeof file, "/tmp/hocket-secret-test-%d", (int)getpid());
     const int fd = open(file, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     assert_true(fd >= 0);
@@ -98,12 +98,12 @@ static bool same_secret(const char *a, const char *b)
     uint8_t hash[2][HKI_KEY];
     for (int i = 0; i < 2; i++) {
         char path[] = "/tmp/hocket-secret-test-XXXXXX", text[HKI_SECRET_TEXT];
-        bool found;
+        hki_secret_kind kind;
         const int fd = mkstemp(path);
         assert_true(dprintf(fd, "%s", i ? b : a) > 0);
         close(fd);
         setenv("HOCKET_SECRET_FILE", path, 1);
-        const hk_status status = hki_secret_read(hki_sodium_get(), hash[i], &found, text);
+        const hk_status status = hki_secret_read(false, hash[i], &kind, text);
         unlink(path);
         assert_int_equal(status, HK_OK);
     }
@@ -113,7 +113,7 @@ static bool same_secret(const char *a, const char *b)
 static void pasting_does_not_change_it(void **state)
 {
 #define KEY "0123456789ABCDEF0123456789ABCDEF"
-    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     assert_true(same_secret(KEY "\n", KEY));
     assert_true(same_secret(KEY "\n", "\xef\xbb\xbf " KEY " \r\n\r\n"));
     assert_true(same_secret(KEY "\n" KEY "\n", KEY "\r\n" KEY));

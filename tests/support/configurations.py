@@ -70,6 +70,7 @@ SETTINGS: dict[str, dict[str, Value]] = {
         "default": Value(),
         "secret": Value(f"HOCKET_SECURITY=secret {SECRET}"),
         "private": Value(f"HOCKET_SECURITY=private {SECRET}"),
+        "off": Value("HOCKET_SECURITY=off"),
     },
     "eager": {size: Value(f"HOCKET_EAGER_LIMIT={size}") for size in ("0", "1024", "1048576")},
     # In PyTorch, the name sets these two.
@@ -149,7 +150,7 @@ REFUSED = {
     "algorithm=ring determinism=strict": ("forced algorithm", "strict determinism"),
     "algorithm=ring compression=bf16,fp8,int8": ("forced algorithm", "wire format"),
     "transport=ib sockets=paced": ("RDMA", "HOCKET_PACE"),
-    "tls=on security=secret": ("GLOO_DEVICE_TRANSPORT", "HOCKET_SECURITY"),
+    "tls=on security=secret,off": ("GLOO_DEVICE_TRANSPORT", "HOCKET_SECURITY"),
     "transport=ib security=private": ("RDMA", "HOCKET_SECURITY"),
     "name=gloo:cpu recovery=shrink,respawn": ("HOCKET_REPLACE", "FaultTolerant"),
 }
@@ -187,7 +188,7 @@ EXCUSED = {
     "it selects addresses, and needs the emulated hosts of tests/deployment": """
         HOCKET_ADDR HOCKET_PORT HOCKET_PORT_RANGE HOCKET_ADVERTISE_ADDR""",
     "it only says where a library or program is": """
-        HOCKET_LIBCRYPTO HOCKET_LIBPMIX HOCKET_LIBSODIUM HOCKET_LIBRARY HOCKET_TORCH_CACHE
+        HOCKET_LIBCRYPTO HOCKET_LIBPMIX HOCKET_LIBRARY HOCKET_TORCH_CACHE
         HOCKET_PYTHON""",
     "it is passed on to the RDMA device; see tests/rdma": """
         HOCKET_IB_HCA HOCKET_IB_GID_INDEX HOCKET_IB_ADDR_RANGE HOCKET_IB_MTU HOCKET_IB_TIMEOUT

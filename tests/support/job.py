@@ -84,6 +84,11 @@ def remote(shell: Sequence[str], timeout_s: float = TIMEOUT_S) -> Host:
     return wrap
 
 
+def libcrypto(state):
+    """Returns the variables of hosts with it ("on"), or without ("off")."""
+    return {"HOCKET_LIBCRYPTO": state, "HOCKET_SECURITY": state}
+
+
 def bootstrap_on(number: int) -> dict[str, str]:
     """Returns the variables of a job whose rank 0 runs on that host of the testbed."""
     return {"HOCKET_ADDR": testbed.address(number), "HOCKET_PORT": str(next(_testbed_ports))}

@@ -223,9 +223,9 @@ static void machine(void)
     printf(", %ld online\n", sysconf(_SC_NPROCESSORS_ONLN));
     printf("memory      %.1f GiB\n",
            (double)sysconf(_SC_PHYS_PAGES) * (double)sysconf(_SC_PAGESIZE) / (1 << 30));
-    const char *sodium = hk_tool_libsodium();
-    printf("libsodium   %s\n",
-           sodium ? sodium : "not found: see docs/reference/launchers.md#secret");
+    const char *crypto = hk_tool_libcrypto();
+    printf("libcrypto   %s\n",
+           crypto ? crypto : "not found: see docs/reference/launchers.md#secret");
     printf("NVTX ranges %s\n", HOCKET_NVTX ? "built in" : "not built in: see docs/install.md");
     printf("USDT probes %s\n", HOCKET_USDT ? "built in" : "not built in: see docs/install.md");
     single_copy();

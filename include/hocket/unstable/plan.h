@@ -103,8 +103,8 @@ typedef struct hk_tool_setting {
 } hk_tool_setting;
 HK_API int hk_tool_setting_at(size_t i, hk_tool_setting *setting);
 
-/* The version of libsodium that was found; NULL: none. */
-HK_API const char *hk_tool_libsodium(void);
+/* The version of libcrypto that was found; NULL: none. */
+HK_API const char *hk_tool_libcrypto(void);
 
 typedef struct hk_tool_status {
     hk_status status;

@@ -56,7 +56,7 @@ def _create(ranks: list[int], total: int) -> Any:
         return comms
     if process == 0:
         store.key_value_set_bytes(_ID_KEY, _bootstrap.create_id())
-    job = store.blocking_key_value_get_bytes(_ID_KEY, _ID_TIMEOUT_MS)
+    job = _bootstrap.without_secret(store.blocking_key_value_get_bytes(_ID_KEY, _ID_TIMEOUT_MS))
 
     def join(index: int) -> None:
         at = ctypes.addressof(comms) + index * ctypes.sizeof(ctypes.c_void_p)

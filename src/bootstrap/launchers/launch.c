@@ -15,6 +15,7 @@
 #include "bootstrap/launchers/launcher_env.h"
 #include "bootstrap/launchers/pmi.h"
 #include "os/os.h"
+#include "secure/secret.h"
 
 #include <hocket/unstable/host.h>
 
@@ -155,7 +156,8 @@ static bool wants_slurm_pmix(void)
 {
     uint64_t security = 0;
     hki_env_value("HOCKET_SECURITY", NULL, &security, (char[160]){0});
-    return hki_slurm_serves_pmix() && (security || hki_pmi_shared_with_mpi());
+    return hki_slurm_serves_pmix() &&
+           (security == HKI_SECRET || security == HKI_PRIVATE || hki_pmi_shared_with_mpi());
 }
 
 static hki_launch_store find_store(const source *s)

@@ -108,8 +108,9 @@ static hk_status try_step(hki_launch *l, uint64_t deadline_us, char text[HKI_REN
     uint64_t security = 0;
     hki_env_value("HOCKET_SECURITY", NULL, &security, text);
     l->address.ranks = l->ranks;
-    hk_status status = HK_OK;
-    if (!hki_proof_read(proof, &l->address, (hki_security)security, text)) {
+    hk_status status = hki_proof_read(proof, &l->address, (hki_security)security, text);
+    const bool asks_for_secret = security == HKI_SECRET || security == HKI_PRIVATE;
+    if (!status && (!asks_for_secret || proof->file == HKI_USER_SECRET)) {
         uses_step = l->step == HKI_STEP_RANKS ||
                     hki_slurm_find_root(l, proof, deadline_us, &root_node, text);
         if (!uses_step) status = HK_BOOT;

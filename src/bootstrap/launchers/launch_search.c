@@ -47,7 +47,7 @@ static int probe(const hki_rendezvous_address *address, uint32_t rank, uint64_t 
 static bool has_root(const hki_rendezvous_address *address, uint32_t rank)
 {
     const int r = probe(address, rank, FIRST_PROBE_US);
-    return !r || r == -EACCES || r == -EPROTO || r == -EBUSY;
+    return !r || r == -EKEYREJECTED || r == -EPROTO || r == -EBUSY;
 }
 
 static uint32_t own_node(void)
@@ -58,7 +58,7 @@ static uint32_t own_node(void)
     return 0;
 }
 
-bool hki_slurm_find_root(const hki_launch *l, const hki_proof *proof, uint64_t deadline_us,
+bool hki_slurm_find_root(const hki_launch *l, hki_proof *proof, uint64_t deadline_us,
                          uint32_t *node, char text[HKI_RENDEZVOUS_TEXT])
 {
     *node = l->root ? own_node() : 0;

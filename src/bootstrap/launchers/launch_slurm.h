@@ -18,7 +18,7 @@ bool hki_slurm_step_node(uint32_t node, char *name, size_t cap);
 /* Returns whether Slurm's node names are host names, which its NodeAddr makes optional. */
 bool hki_slurm_nodes_resolve(void);
 /* Waits until the root listens on some node of the step. Returns false with text on a timeout. */
-bool hki_slurm_find_root(const hki_launch *, const hki_proof *, uint64_t deadline_us,
-                         uint32_t *node, char text[HKI_RENDEZVOUS_TEXT]);
+bool hki_slurm_find_root(const hki_launch *, hki_proof *, uint64_t deadline_us, uint32_t *node,
+                         char text[HKI_RENDEZVOUS_TEXT]);
 
 #endif

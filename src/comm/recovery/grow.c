@@ -91,6 +91,7 @@ static hk_status bootstrap(grow_call *g, const hk_id *id, uint32_t ranks, uint32
         hki_reject(g->error, sizeof g->error, "id does not come from hk_id_create");
         return HK_INVALID;
     }
+    address.is_grow = true;
     const hk_status status = hki_comm_create_like(g->old, &g->next, &address, ranks, rank, config);
     if (status) return failed(g, NULL, status == HK_PEER_LOST ? HK_BOOT : status);
     hki_lock_take(&g->next->engine->lock);

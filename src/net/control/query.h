@@ -32,10 +32,9 @@ typedef struct hki_peer_file_header {
 /* Writes the peer file of a bootstrapped communicator. Returns NULL if it needs none, or on
  * failure. Close it before the job is freed. */
 hki_flight_file *hki_query_publish(const hki_recorder *, const hki_routes *, const hki_job *);
-/* Sends the record, as far as the socket takes it without waiting. With `sodium` it is encrypted.
+/* Sends the record, as far as the socket takes it without waiting. With keys, it is encrypted.
  */
-void hki_query_reply(hki_recorder *, int fd, uint32_t calls, const hki_sodium *,
-                     const hki_noise_keys *);
+void hki_query_reply(hki_recorder *, int fd, uint32_t calls, const hki_noise_keys *);
 
 /* ---- query_client.c */
 /* Returns the number of entries in a peer file, or 0 if the bytes are none. */

@@ -35,7 +35,6 @@ typedef struct query_client {
     uint64_t token, extra_us;
     uint32_t calls;
     int epoll;
-    const hki_sodium *sodium;
     hki_query_reply_fn *report;
     void *arg;
 } query_client;
@@ -119,7 +118,7 @@ static void dial(query_client *c, uint32_t i)
         char address[64];
         hki_address_unpack(q->entry.address[k], address);
         s->fd = -1;
-        if (!*address || (q->header.key_name && !c->sodium)) continue;
+        if (!*address || (q->header.key_name && !hki_crypto_load())) continue;
         const int fd = hki_tcp_dial(address, (uint16_t)q->entry.port);
         if (hki_no_descriptor(fd)) continue;
         note_state(q, s, fd == -ECONNREFUSED ? HK_FLIGHT_DEAD : HK_FLIGHT_UNREACHABLE);
@@ -135,9 +134,8 @@ static void dial(query_client *c, uint32_t i)
 /* Returns false if the socket is of no further use. */
 static bool send_query(query_client *c, peer_query *q, query_socket *s, uint64_t which)
 {
-    hki_connect_request request = {.sodium = q->header.key_name ? c->sodium : NULL,
-                                   .plain_bytes = HKI_HELLO,
-                                   .key = q->header.key,
+    hki_connect_request request = {.plain_bytes = HKI_HELLO,
+                                   .key = q->header.key_name ? q->header.key : NULL,
                                    .omits_confirmation = true};
     hki_hello_pack(&(hki_hello){.token = q->entry.peer.token,
                                 .channel = HKI_QUERY_CHANNEL,
@@ -146,8 +144,8 @@ static bool send_query(query_client *c, peer_query *q, query_socket *s, uint64_t
                    request.hello);
     hki_noise_keys keys;
     s->state = hki_connector_advance(&s->connector, s->fd, &request, &keys);
-    if (s->state == HKI_CONNECT_DONE && request.sodium) {
-        s->seal = hki_seal_new_small(c->sodium, &keys);
+    if (s->state == HKI_CONNECT_DONE && request.key) {
+        s->seal = hki_seal_new_small(&keys);
         if (!s->seal) s->state = HKI_CONNECT_REJECTED;
     }
     explicit_bzero(&keys, sizeof keys);
@@ -218,7 +216,6 @@ void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, ui
     read_peer_files(&c, record_path);
     if (!c.n) return hki_free(c.queries);
     if (!token) hki_allow_descriptors();
-    c.sodium = hki_sodium_get();
     c.epoll = hki_epoll();
     c.pending = c.n;
     for (uint32_t i = 0; i < c.n; i++)

@@ -36,15 +36,13 @@ static void append(void *arg, const void *bytes, size_t n)
     }
 }
 
-void hki_query_reply(hki_recorder *recorder, int fd, uint32_t calls, const hki_sodium *sodium,
-                     const hki_noise_keys *keys)
+void hki_query_reply(hki_recorder *recorder, int fd, uint32_t calls, const hki_noise_keys *keys)
 {
     if (!recorder || !hki_flight_folder(0)) return;
-    hki_small_seal encrypted; /* a replayed query must not cause an allocation */
-    if (sodium) hki_seal_init_small(&encrypted, sodium, keys);
-    query_reply reply = {.fd = fd, .seal = sodium ? &encrypted.seal : NULL};
+    query_reply reply = {.fd = fd, .seal = keys ? hki_seal_new_small(keys) : NULL};
+    if (keys && !reply.seal) return;
     hki_sock_send_buffer(fd, 2 * sizeof(hki_flight_record));
     hki_recorder_export(recorder, calls, append, &reply);
     send_piece(&reply);
-    explicit_bzero(&encrypted.seal, sizeof encrypted.seal);
+    hki_seal_free(reply.seal);
 }

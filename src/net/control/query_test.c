@@ -19,13 +19,14 @@ static struct {
     hki_noise noise;
 } w;
 
-static int open_with(const hki_sodium *sodium)
+static int open_with(bool has_key)
 {
     char error[160];
     w.epoll = hki_epoll();
     w.end = hki_control_plane.open(w.epoll, TOKEN, 0, true, error);
-    w.job = hki_job_new(sodium, NULL, (uint8_t[HKI_KEY]){7}, true);
+    w.job = hki_job_new((uint8_t[HKI_KEY]){7}, true);
     if (!w.end || !w.job || !hki_recorder_open(&w.recorder, 0)) return 1;
+    if (has_key) hki_job_secure(w.job, HKI_NO_CIPHER);
     w.end->jobs = w.job;
     w.end->recorder = &w.recorder;
     w.recorder.record->header.token = TOKEN;
@@ -35,8 +36,8 @@ static int open_with(const hki_sodium *sodium)
     return 0;
 }
 
-static int open_with_key(void **state) { return open_with(hki_sodium_get()); }
-static int open_without_key(void **state) { return open_with(NULL); }
+static int open_with_key(void **state) { return open_with(hki_crypto_load()); }
+static int open_without_key(void **state) { return open_with(false); }
 
 static int close_all(void **state)
 {
@@ -58,7 +59,7 @@ static size_t ask(uint32_t channel, uint32_t calls, uint64_t token, const uint8_
                                 .index = calls,
                                 .key = key ? w.job->name : 0},
                    hello);
-    if (key) hki_noise_dial(&w.noise, w.job->sodium, key, (uint8_t[HKI_KEY]){9}, hello, one);
+    if (key) hki_noise_dial(&w.noise, key, (uint8_t[HKI_KEY]){9}, hello, one);
     const int fd = hki_tcp_dial("127.0.0.1", w.end->port);
     assert_int_equal(
         hki_write_full(fd, key ? one : hello, key ? sizeof one : sizeof hello, deadline_us), 0);
@@ -81,7 +82,7 @@ static size_t decrypt(size_t received)
     assert_true(hki_noise_finish(&w.noise, w.reply, version, three, &keys));
     int fd[2];
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd), 0);
-    hki_seal *seal = hki_seal_new_small(w.job->sodium, &keys);
+    hki_seal *seal = hki_seal_new_small(&keys);
     uint8_t *text = w.reply + HKI_NOISE_2; /* overwrites only what has been sent */
     size_t sent = HKI_NOISE_2, len = 0;
     for (ssize_t n = 0; n > 0 || (!n && sent < received); len += n > 0 ? (size_t)n : 0) {
@@ -109,7 +110,7 @@ static void expect_calls(const uint8_t *bytes, size_t len, uint32_t calls)
 static void the_query_key_gets_an_encrypted_record(void **state)
 {
     static const uint32_t wanted[] = {0, 1, 64, HK_FLIGHT_CALLS, UINT32_MAX};
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     for (size_t i = 0; i < HKI_COUNT(wanted); i++) {
         const size_t received = ask(HKI_QUERY_CHANNEL, wanted[i], TOKEN, w.job->query_key);
         assert_null(memmem(w.reply, received, HK_FLIGHT_MAGIC, 8));
@@ -119,7 +120,7 @@ static void the_query_key_gets_an_encrypted_record(void **state)
 
 static void a_changed_reply_ends_before_the_change(void **state)
 {
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     const size_t received = ask(HKI_QUERY_CHANNEL, HK_FLIGHT_CALLS, TOKEN, w.job->query_key);
     w.reply[HKI_NOISE_2 + 2 * (4 + HKI_SMALL_RECORD + HKI_TAG) + 5] ^= 1;
     assert_int_equal(decrypt(received), 2 * HKI_SMALL_RECORD);
@@ -127,7 +128,7 @@ static void a_changed_reply_ends_before_the_change(void **state)
 
 static void other_keys_get_nothing(void **state)
 {
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     assert_int_equal(ask(HKI_QUERY_CHANNEL, 1, TOKEN, (uint8_t[HKI_KEY]){1}), 0);
     assert_int_equal(ask(HKI_QUERY_CHANNEL, 1, TOKEN + 1, w.job->query_key), 0);
     assert_int_equal(ask(HKI_QUERY_CHANNEL, 1, TOKEN, NULL), 0);
@@ -135,11 +136,11 @@ static void other_keys_get_nothing(void **state)
 
 static void the_query_key_opens_no_connection_of_the_job(void **state)
 {
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     assert_int_equal(ask(0, 0, TOKEN, w.job->query_key), 0);
 }
 
-static void without_libsodium_the_token_is_needed(void **state)
+static void without_libcrypto_the_token_is_needed(void **state)
 {
     assert_int_equal(ask(HKI_QUERY_CHANNEL, 8, TOKEN + 1, NULL), 0);
     expect_calls(w.reply, ask(HKI_QUERY_CHANNEL, 8, TOKEN, NULL), 8);
@@ -161,7 +162,7 @@ int main(void)
         TEST(a_changed_reply_ends_before_the_change, open_with_key),
         TEST(other_keys_get_nothing, open_with_key),
         TEST(the_query_key_opens_no_connection_of_the_job, open_with_key),
-        TEST(without_libsodium_the_token_is_needed, open_without_key),
+        TEST(without_libcrypto_the_token_is_needed, open_without_key),
         TEST(a_rank_without_a_recorder_sends_nothing, open_without_key),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

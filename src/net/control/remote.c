@@ -20,7 +20,7 @@ static void on_greeted(hki_link *l)
     const bool is_control = hki_link_is_control(l);
     t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
     /* Without a handshake, a proxy may have accepted it in place of a process that has ended. */
-    const bool is_proven = l->state == HKI_UP || (job->tcp.job && job->tcp.job->sodium);
+    const bool is_proven = l->state == HKI_UP || (job->tcp.job && job->tcp.job->name);
     const bool is_believed = is_proven || p->state != HKI_PROCESS_REFUSED;
     const bool is_back = is_control && is_proven && p->state == HKI_PROCESS_REFUSED;
     if (is_back) job->tcp.others[process].refusals_are_final = !hki_job_is_remote(job, process);
@@ -182,10 +182,9 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
 
 /* ---- Per process */
 
-static void on_query(hki_tcp *t, int fd, const hki_hello *hello, const hki_sodium *sodium,
-                     const hki_noise_keys *keys)
+static void on_query(hki_tcp *t, int fd, const hki_hello *hello, const hki_noise_keys *keys)
 {
-    hki_query_reply(t->end.recorder, fd, hello->index, sodium, keys);
+    hki_query_reply(t->end.recorder, fd, hello->index, keys);
 }
 
 static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, char error[160])

@@ -60,12 +60,13 @@ static inline int open_with(hki_job *job)
 
 static inline int open_two(void **state) { return open_with(NULL); }
 
-/* All that they send is encrypted; without libsodium it is not. */
+/* All that they send is encrypted; without libcrypto it is not. */
 static inline int open_private(void **state)
 {
-    const hki_sodium *sodium = hki_sodium_get();
-    const uint8_t key[HKI_KEY] = {7};
-    return open_with(hki_job_new(sodium, sodium ? &sodium->chacha : NULL, key, true));
+    hki_job *job = hki_job_new((uint8_t[HKI_KEY]){7}, true);
+    const uint32_t ciphers = hki_crypto_load();
+    if (ciphers) hki_job_secure(job, (hki_cipher)__builtin_ctz(ciphers));
+    return open_with(job);
 }
 
 static inline void leave(uint32_t r)

@@ -113,7 +113,7 @@ static bool move(hki_link *l)
 /* An authenticated link has reached the right process, however long that one takes to answer. */
 static bool is_overdue(const hki_link *l, uint64_t now)
 {
-    if (l->state == HKI_GREETING && l->comm->job && l->comm->job->sodium) return false;
+    if (l->state == HKI_GREETING && l->comm->job && l->comm->job->name) return false;
     return l->fd >= 0 && now > l->since_us + (l->state == HKI_DIALING ? TRY_US : ANSWER_US);
 }
 

@@ -73,9 +73,8 @@ typedef struct hki_tcp_callbacks {
     /* Answers a hello for `failed` or, if that is NULL, for a communicator that was destroyed.
      * Returns false if the communicator is unknown. */
     bool (*reply_ended)(hki_link *, const hki_tcp_comm *failed);
-    /* Answers an authenticated status query. Without `sodium`, the job has no key. */
-    void (*on_query)(hki_tcp *, int fd, const hki_hello *, const hki_sodium *,
-                     const hki_noise_keys *);
+    /* Answers an authenticated status query. The keys are NULL if the job has none. */
+    void (*on_query)(hki_tcp *, int fd, const hki_hello *, const hki_noise_keys *);
 } hki_tcp_callbacks;
 
 struct hki_tcp_comm {

@@ -78,13 +78,12 @@ hki_reading hki_pending_read(hki_pending *p, size_t bytes)
     return read_message(p->fd, p->first, &p->first_bytes, bytes);
 }
 
-bool hki_pending_answer(hki_pending *p, const hki_sodium *sodium, const uint8_t key[HKI_KEY],
-                        uint8_t version)
+bool hki_pending_answer(hki_pending *p, const uint8_t key[HKI_KEY], uint8_t version)
 {
     const uint8_t payload[HKI_NOISE_ANSWER] = {version};
     uint8_t secret[HKI_KEY], two[HKI_NOISE_2];
     hki_noise noise;
-    if (hki_noise_hear(&noise, sodium, key, p->first)) {
+    if (hki_noise_hear(&noise, key, p->first)) {
         hki_random(secret, sizeof secret);
         p->is_credible = hki_noise_answer(&noise, secret, payload, two, p->keys);
         explicit_bzero(secret, sizeof secret);
@@ -93,8 +92,8 @@ bool hki_pending_answer(hki_pending *p, const hki_sodium *sodium, const uint8_t 
     return p->is_credible && hki_sock_write(p->fd, two, sizeof two) == sizeof two;
 }
 
-hki_reading hki_pending_confirm(hki_pending *p, const hki_sodium *sodium)
+hki_reading hki_pending_confirm(hki_pending *p)
 {
     const hki_reading r = read_message(p->fd, p->third, &p->third_bytes, sizeof p->third);
-    return r != HKI_READ_ALL || hki_noise_admit(sodium, p->keys, p->third) ? r : HKI_READ_GONE;
+    return r != HKI_READ_ALL || hki_noise_admit(p->keys, p->third) ? r : HKI_READ_GONE;
 }

@@ -51,9 +51,8 @@ void hki_pending_remove(hki_pending *, bool keeps_fd);
 /* Reads until `first` holds that many bytes. */
 hki_reading hki_pending_read(hki_pending *, size_t bytes);
 /* Verifies the complete message 1, sends message 2 and sets `keys`. Returns false on failure. */
-bool hki_pending_answer(hki_pending *, const hki_sodium *, const uint8_t key[HKI_KEY],
-                        uint8_t version);
+bool hki_pending_answer(hki_pending *, const uint8_t key[HKI_KEY], uint8_t version);
 /* Reads and verifies message 3, which shows that message 1 was not replayed. */
-hki_reading hki_pending_confirm(hki_pending *, const hki_sodium *);
+hki_reading hki_pending_confirm(hki_pending *);
 
 #endif

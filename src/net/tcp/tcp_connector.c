@@ -52,13 +52,13 @@ static hki_connect_state send_hello(hki_connector *c, int fd, const hki_connect_
     uint8_t secret[HKI_KEY], one[HKI_NOISE_1];
     *c = (hki_connector){.error = -hki_tcp_connected(fd)};
     if (c->error) return c->error == EINPROGRESS ? HKI_CONNECT_PENDING : HKI_CONNECT_UNREACHABLE;
-    if (!request->sodium)
+    if (!request->key)
         return send_message(fd, request->hello, request->plain_bytes) ? HKI_CONNECT_DONE
                                                                       : HKI_CONNECT_REJECTED;
     c->slot = take_slot();
     if (!c->slot) return HKI_CONNECT_REJECTED;
     hki_random(secret, sizeof secret);
-    hki_noise_dial(&c->slot->noise, request->sodium, request->key, secret, request->hello, one);
+    hki_noise_dial(&c->slot->noise, request->key, secret, request->hello, one);
     explicit_bzero(secret, sizeof secret);
     return send_message(fd, one, sizeof one) ? HKI_CONNECT_AUTHENTICATING : HKI_CONNECT_REJECTED;
 }
@@ -88,14 +88,13 @@ hki_connect_state hki_connector_advance(hki_connector *c, int fd,
 hki_connect_state hki_connector_advance_to_rank(hki_connector *c, int fd, const hki_hello *hello,
                                                 const hki_job *job, hki_seal **seal)
 {
-    hki_connect_request request = {.sodium = job ? job->sodium : NULL,
-                                   .plain_bytes = HKI_HELLO,
-                                   .key = job ? job->key : NULL};
+    hki_connect_request request = {.plain_bytes = HKI_HELLO,
+                                   .key = job && job->name ? job->key : NULL};
     hki_noise_keys keys;
     hki_hello_pack(hello, request.hello);
     hki_connect_state state = hki_connector_advance(c, fd, &request, &keys);
     if (state == HKI_CONNECT_DONE && seal && job && job->cipher) {
-        *seal = hki_seal_new(job->sodium, job->cipher, &keys);
+        *seal = hki_seal_new(job->cipher, &keys);
         if (!*seal) state = HKI_CONNECT_REJECTED;
     }
     explicit_bzero(&keys, sizeof keys);

@@ -21,9 +21,8 @@ typedef enum hki_connect_state {
 
 typedef struct hki_connect_request {
     uint8_t hello[HKI_NOISE_HELLO];
-    const hki_sodium *sodium; /* NULL: there is no handshake */
-    size_t plain_bytes;       /* of the hello, which are then sent alone */
-    const uint8_t *key;
+    const uint8_t *key;      /* NULL: there is no handshake */
+    size_t plain_bytes;      /* of the hello, which are then sent alone */
     bool omits_confirmation; /* the listener closes without reading message 3 */
 } hki_connect_request;
 

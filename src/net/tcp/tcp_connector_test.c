@@ -21,7 +21,7 @@ static int connect_to(hki_acceptor *acceptor, hki_pending **pending)
 
 static void handshake(hki_connector *c, const uint8_t listener_key[HKI_KEY], hki_connect_state end)
 {
-    const hki_connect_request request = {.hello = {1}, .sodium = hki_sodium_get(), .key = key};
+    const hki_connect_request request = {.hello = {1}, .key = key};
     hki_acceptor *acceptor = hki_acceptor_new(1, release, NULL);
     hki_noise_keys keys;
     hki_pending *p;
@@ -29,11 +29,11 @@ static void handshake(hki_connector *c, const uint8_t listener_key[HKI_KEY], hki
     for (int i = 0; i < 2; i++)
         assert_int_equal(hki_connector_advance(c, fd, &request, &keys), HKI_CONNECT_AUTHENTICATING);
     assert_int_equal(hki_pending_read(p, HKI_NOISE_1), HKI_READ_ALL);
-    if (!hki_pending_answer(p, request.sodium, listener_key, 9)) hki_pending_remove(p, false);
+    if (!hki_pending_answer(p, listener_key, 9)) hki_pending_remove(p, false);
     assert_int_equal(hki_connector_advance(c, fd, &request, &keys), end);
     assert_null(c->slot);
     if (end == HKI_CONNECT_DONE) {
-        assert_int_equal(hki_pending_confirm(p, request.sodium), HKI_READ_ALL);
+        assert_int_equal(hki_pending_confirm(p), HKI_READ_ALL);
         assert_memory_equal(keys.out, p->keys->in, HKI_KEY);
         assert_int_equal(*c->payload, 9);
     }
@@ -43,7 +43,7 @@ static void handshake(hki_connector *c, const uint8_t listener_key[HKI_KEY], hki
 
 static void a_connector_can_be_used_again(void **state)
 {
-    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     hki_connector c = {0};
     handshake(&c, key, HKI_CONNECT_DONE);
     handshake(&c, (uint8_t[HKI_KEY]){8}, HKI_CONNECT_REJECTED);
@@ -53,9 +53,9 @@ static void a_connector_can_be_used_again(void **state)
 
 static void handshakes_may_outnumber_the_shared_slots(void **state)
 {
-    SKIP_IF(!hki_sodium_get(), "needs libsodium");
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
     static hki_connector waiting[1030];
-    const hki_connect_request request = {.sodium = hki_sodium_get(), .key = key};
+    const hki_connect_request request = {.key = key};
     hki_acceptor *acceptor = hki_acceptor_new(1, release, NULL);
     for (size_t i = 0; i < HKI_COUNT(waiting); i++) {
         const int fd = connect_to(acceptor, &(hki_pending *){NULL});

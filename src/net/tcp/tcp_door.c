@@ -61,7 +61,7 @@ bool hki_door_accept(hki_tcp *t)
 static bool open_to_all(const hki_tcp *t)
 {
     const hki_job *job = t->end.jobs;
-    while (job && job->sodium)
+    while (job && job->name)
         job = job->next;
     return job || t->end.threads;
 }
@@ -88,7 +88,7 @@ static void let_in(hki_tcp *t, hki_pending *p, const hki_hello *said)
         return;
     }
     const bool sealed = job && job->cipher;
-    hki_seal *seal = sealed ? hki_seal_new(job->sodium, job->cipher, p->keys) : NULL;
+    hki_seal *seal = sealed ? hki_seal_new(job->cipher, p->keys) : NULL;
     memcpy(hello, p->first, sizeof hello);
     hki_pending_remove(p, true);
     hki_link *l = !sealed || seal ? hki_link_new(t, fd) : NULL;
@@ -123,11 +123,11 @@ static hki_reading authenticate(hki_tcp *t, hki_pending *p, const hki_hello *hel
     const hki_reading r = hki_pending_read(p, HKI_NOISE_1);
     if (r != HKI_READ_ALL) return r;
     const hki_job *job = job_of(t, hello); /* it may have ended since message 1 */
-    if (!job || !job->sodium) return HKI_READ_GONE;
-    if (p->is_credible) return hki_pending_confirm(p, job->sodium);
-    if (!hki_pending_answer(p, job->sodium, is_query ? job->query_key : job->key, HKI_WIRE_VERSION))
+    if (!job || !job->name) return HKI_READ_GONE;
+    if (p->is_credible) return hki_pending_confirm(p);
+    if (!hki_pending_answer(p, is_query ? job->query_key : job->key, HKI_WIRE_VERSION))
         return HKI_READ_GONE;
-    if (is_query) t->callbacks.on_query(t, p->fd, hello, job->sodium, p->keys);
+    if (is_query) t->callbacks.on_query(t, p->fd, hello, p->keys);
     return is_query || has_its_answer(t, p, hello) ? HKI_READ_GONE : HKI_READ_MORE;
 }
 
@@ -147,7 +147,7 @@ static hki_reading read_hello(hki_tcp *t, hki_pending *p, hki_hello *hello)
     if (hello->token != t->token) return HKI_READ_GONE;
     if (hello->key) return authenticate(t, p, hello);
     if (hello->channel != HKI_QUERY_CHANNEL) return HKI_READ_ALL;
-    t->callbacks.on_query(t, p->fd, hello, NULL, NULL);
+    t->callbacks.on_query(t, p->fd, hello, NULL);
     return HKI_READ_GONE;
 }
 

@@ -25,7 +25,8 @@ static int open_end(void **state)
     char error[160];
     w.epoll = hki_epoll();
     w.end = hki_control_plane.open(w.epoll, TOKEN, 0, true, error);
-    w.job = hki_job_new(hki_sodium_get(), NULL, key, true);
+    w.job = hki_job_new(key, true);
+    if (hki_crypto_load()) hki_job_secure(w.job, HKI_NO_CIPHER);
     if (!w.end || !w.job) return 1;
     w.end->jobs = w.job;
     w.tcp = (hki_tcp *)w.end;
@@ -112,7 +113,7 @@ static bool try(greeting *a, const uint8_t key[HKI_KEY])
     const int fd = dial();
     hki_hello_pack(&hello, packed);
     hki_random(secret, sizeof secret);
-    hki_noise_dial(&noise, w.job->sodium, key, secret, packed, a->wire);
+    hki_noise_dial(&noise, key, secret, packed, a->wire);
     if (a->change < HKI_NOISE_1) a->wire[a->change] ^= (uint8_t)(1 + a->change % 255);
     say(fd, a->wire, hki_min(a->most, HKI_NOISE_1));
     if (a->most <= HKI_NOISE_1) shutdown(fd, SHUT_WR);
@@ -140,7 +141,7 @@ static bool prove(const uint8_t key[HKI_KEY])
 static void who_knows_the_key_comes_in(void **state)
 {
     const uint8_t other[HKI_KEY] = {7, 1};
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     assert_false(prove(other));
     assert_null(w.tcp->links);
     assert_true(prove(w.job->key));
@@ -149,7 +150,7 @@ static void who_knows_the_key_comes_in(void **state)
 
 static void a_reverse_connection_needs_the_key_and_a_known_peer(void **state)
 {
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     hki_peer peer = {.token = 5}, *peers[] = {&peer};
     hki_tcp_comm comm = {.shape.ranks = 1, .peers = peers, .job = w.job};
     greeting a = whole();
@@ -166,7 +167,7 @@ static void a_reverse_connection_needs_the_key_and_a_known_peer(void **state)
 
 static void each_byte_counts(void **state)
 {
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     for (size_t k = 0; k < SENT; k++) {
         greeting changed = whole(), cut = whole();
         changed.change = k;
@@ -182,7 +183,7 @@ static void a_repetition_stays_out(void **state)
 {
     greeting a = whole();
     uint8_t two[HKI_NOISE_2];
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     assert_true(try(&a, w.job->key));
     hki_link_free(w.tcp->links);
     for (int reflect = 0; reflect < 2; reflect++) {
@@ -199,7 +200,7 @@ static void a_repetition_stays_out(void **state)
 static void who_means_another_rank_is_sent_away(void **state)
 {
     greeting a = whole();
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     a.token++;
     assert_false(try(&a, w.job->key)); /* although it knows the key */
     assert_null(w.tcp->links);
@@ -209,16 +210,16 @@ static void who_means_another_rank_is_sent_away(void **state)
 static void a_handshake_that_outlasts_its_job_is_refused(void **state)
 {
     greeting a = whole();
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     a.job_ends = true;
     assert_false(try(&a, w.job->key));
 }
 
-/* A hello without a proof, as ranks send it whose hosts have no libsodium. */
+/* A hello without a proof, as ranks send it whose hosts have no libcrypto. */
 static void who_proves_nothing_hears_nothing(void **state)
 {
     uint8_t byte;
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     const int fd = dial_with_hello(TOKEN);
     while (!w.tcp->door->pending[0].is_ignored)
         w.end->ops->progress(w.end);
@@ -240,11 +241,11 @@ static void who_comes_after_the_job_is_not_let_in(void **state)
     hki_close(fd);
 }
 
-/* Without libsodium the number of this process is all that a rank can show. Nothing is allocated
+/* Without libcrypto the number of this process is all that a rank can show. Nothing is allocated
  * for who does not know it. */
 static void who_guesses_the_token_is_sent_away(void **state)
 {
-    w.job->sodium = NULL;
+    w.job->name = 0;
     w.job->name = 0;
     for (uint64_t token = TOKEN - 1; token <= TOKEN; token++) {
         uint8_t byte;
@@ -269,7 +270,7 @@ static void few_wait_at_the_door(void **state)
     }
     assert_int_equal(most, HKI_GUESTS);
     assert_null(w.tcp->links);
-    if (w.job->sodium) assert_true(prove(w.job->key)); /* a rank comes in all the same */
+    if (w.job->name) assert_true(prove(w.job->key)); /* a rank comes in all the same */
     for (size_t i = 0; i < HKI_COUNT(fd); i++)
         hki_close(fd[i]);
 }
@@ -281,7 +282,7 @@ static void who_knows_the_key_keeps_its_place(void **state)
     int fd[2 * HKI_GUESTS];
     greeting a = whole();
     uint8_t two[HKI_NOISE_2];
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     assert_true(try(&a, w.job->key));
     const int rank = dial();
     say(rank, a.wire, HKI_NOISE_1);

@@ -480,7 +480,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     }
     l = *at;
     if (l->is_shared) replace_dialed(l);
-    l->is_tentative = !l->used && !(c->job && c->job->sodium); /* see is_overdue */
+    l->is_tentative = !l->used && !(c->job && c->job->name); /* see is_overdue */
     hki_tcp_tune(l->fd, 0);
     hki_link_greet(l, 1);
     if (l->fd < 0) return;

@@ -11,11 +11,19 @@
 #define TEXT 131072
 #define AHEAD 4096 /* bytes that are read before the length of a record is known */
 
-/* Keys are used for one cipher only. */
-static void derive(const hki_sodium *sodium, const hki_cipher *cipher, const uint8_t key[HKI_KEY],
-                   uint8_t out[HKI_KEY])
+/* Replaces the key by one that is derived from it, and is used for this cipher only. */
+static void next_key(const hki_seal *s, hki_seal_direction *d)
 {
-    sodium->hmac_sha256(out, (const uint8_t *)cipher->name, strlen(cipher->name), key);
+    const char *name = hki_cipher_name(s->cipher);
+    hki_hmac_sha256(d->key, name, strlen(name), d->key);
+    hki_aead_free(d->aead);
+    d->aead = hki_aead_new(s->cipher, d->key, d == &s->out);
+}
+
+static void next_nonce(const hki_seal *s, hki_seal_direction *d, uint8_t nonce[HKI_NONCE])
+{
+    if (HKI_UNLIKELY(d->records % HKI_RECORDS_PER_KEY == 0) && d->records) next_key(s, d);
+    hki_noise_count(d->records++, nonce);
 }
 
 /* LeakSanitizer, if the program has it, would miss the pointers to the contexts in mapped memory.
@@ -30,54 +38,38 @@ static size_t mapping_bytes(size_t max_text_bytes)
     return sizeof(hki_seal) + 2 * HKI_SEAL_BUFFER(max_text_bytes);
 }
 
-static void init(hki_seal *s, uint8_t *buffers, size_t max_text_bytes, const hki_sodium *sodium,
-                 const hki_cipher *cipher, const hki_noise_keys *keys)
-{
-    *s = (hki_seal){.cipher = cipher, .max_text_bytes = max_text_bytes};
-    s->out.buffer = buffers;
-    s->in.buffer = buffers + HKI_SEAL_BUFFER(max_text_bytes);
-    derive(sodium, cipher, keys->out, s->out.key);
-    derive(sodium, cipher, keys->in, s->in.key);
-}
-
-void hki_seal_init_small(hki_small_seal *s, const hki_sodium *sodium, const hki_noise_keys *keys)
-{
-    init(&s->seal, s->buffers, HKI_SMALL_RECORD, sodium, &sodium->chacha, keys);
-}
-
-static hki_seal *create(size_t max_text_bytes, const hki_sodium *sodium, const hki_cipher *cipher,
-                        const hki_noise_keys *keys)
+static hki_seal *create(size_t max_text_bytes, hki_cipher cipher, const hki_noise_keys *keys)
 {
     hki_seal *s = hki_map_keys(mapping_bytes(max_text_bytes));
     if (!s) return NULL;
     if (add_leak_roots) add_leak_roots(s, sizeof *s);
-    init(s, (uint8_t *)(s + 1), max_text_bytes, sodium, cipher, keys);
-    if (!cipher->context_new) return s;
-    s->out.context = cipher->context_new();
-    s->in.context = cipher->context_new();
-    if (s->out.context && s->in.context) return s;
+    *s = (hki_seal){.cipher = cipher, .max_text_bytes = max_text_bytes};
+    s->out.buffer = (uint8_t *)(s + 1);
+    s->in.buffer = s->out.buffer + HKI_SEAL_BUFFER(max_text_bytes);
+    memcpy(s->out.key, keys->out, HKI_KEY);
+    memcpy(s->in.key, keys->in, HKI_KEY);
+    next_key(s, &s->out);
+    next_key(s, &s->in);
+    if (s->out.aead && s->in.aead) return s;
     hki_seal_free(s);
     return NULL;
 }
 
-hki_seal *hki_seal_new(const hki_sodium *sodium, const hki_cipher *cipher,
-                       const hki_noise_keys *keys)
+hki_seal *hki_seal_new(hki_cipher cipher, const hki_noise_keys *keys)
 {
-    return create(TEXT, sodium, cipher, keys);
+    return create(TEXT, cipher, keys);
 }
 
-hki_seal *hki_seal_new_small(const hki_sodium *sodium, const hki_noise_keys *keys)
+hki_seal *hki_seal_new_small(const hki_noise_keys *keys)
 {
-    return create(HKI_SMALL_RECORD, sodium, &sodium->chacha, keys);
+    return create(HKI_SMALL_RECORD, HKI_CHACHA, keys);
 }
 
 void hki_seal_free(hki_seal *s)
 {
     if (!s) return;
-    if (s->cipher->context_free) {
-        s->cipher->context_free(s->out.context);
-        s->cipher->context_free(s->in.context);
-    }
+    hki_aead_free(s->out.aead);
+    hki_aead_free(s->in.aead);
     if (remove_leak_roots) remove_leak_roots(s, sizeof *s);
     hki_unmap_keys(s, mapping_bytes(s->max_text_bytes));
 }
@@ -97,7 +89,7 @@ bool hki_seal_flush(hki_seal *s, int fd)
 ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const void *b, size_t bn)
 {
     hki_seal_direction *d = &s->out;
-    uint8_t nonce[16], *text = d->buffer + LENGTH;
+    uint8_t nonce[HKI_NONCE];
     const size_t first = hki_min(an, s->max_text_bytes), n = hki_min(an + bn, s->max_text_bytes);
     if (!hki_seal_flush(s, fd)) {
         const ssize_t r = hki_sock_write(fd, d->buffer + d->from, d->to - d->from);
@@ -105,18 +97,14 @@ ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const voi
         return r < 0 ? r : 0;
     }
     if (!n) return 0;
-    /* One piece is sealed on its way into the buffer, two are copied there first. */
-    if (n > first) {
-        memcpy(text, a, first);
-        memcpy(text + first, b, n - first);
-        a = text;
-    }
+    const struct iovec text[2] = {{(void *)a, first}, {(void *)b, n - first}};
     hki_put32(d->buffer, (uint32_t)n);
-    hki_noise_count(d->records++, nonce);
-    if (s->cipher->seal(text, text + n, NULL, a, n, d->buffer, LENGTH, d->context, nonce, d->key))
+    next_nonce(s, d, nonce);
+    if (!hki_aead_encrypt(d->aead, nonce, (struct iovec){d->buffer, LENGTH}, text,
+                          d->buffer + LENGTH))
         return -EIO;
     d->from = 0;
-    d->to = LENGTH + n + s->cipher->tag_bytes;
+    d->to = LENGTH + n + HKI_TAG;
     const ssize_t r = hki_sock_write(fd, d->buffer, d->to); /* what remains is sent later */
     d->from = r < 0 ? d->to : (size_t)r;
     return r < 0 ? r : (ssize_t)n; /* after an error, a reopened link sends these bytes */
@@ -128,7 +116,7 @@ static size_t next_record(const hki_seal *s)
     const hki_seal_direction *d = &s->in;
     if (d->to - d->from < LENGTH) return 0;
     const uint32_t text = hki_get32(d->buffer + d->from);
-    return text && text <= s->max_text_bytes ? LENGTH + text + s->cipher->tag_bytes : SIZE_MAX;
+    return text && text <= s->max_text_bytes ? LENGTH + text + HKI_TAG : SIZE_MAX;
 }
 
 static bool is_there(const hki_seal *s, size_t record)
@@ -166,18 +154,17 @@ ssize_t hki_seal_read(hki_seal *s, int fd, void *bytes, size_t n)
 {
     hki_seal_direction *d = &s->in;
     if (s->text == s->text_end) {
-        uint8_t nonce[16];
+        uint8_t nonce[HKI_NONCE];
         const ssize_t r = receive(s, fd);
         if (r <= 0) return r;
         uint8_t *record = d->buffer + d->from, *sealed = record + LENGTH;
         const size_t text = hki_get32(record);
         uint8_t *to = text <= n ? bytes
                                 : sealed; /* at once to where it belongs, if all of it does */
-        hki_noise_count(d->records++, nonce);
-        if (s->cipher->open(to, d->context, sealed, text, sealed + text, record, LENGTH, nonce,
-                            d->key))
+        next_nonce(s, d, nonce);
+        if (!hki_aead_decrypt(d->aead, nonce, (struct iovec){record, LENGTH}, sealed, text, to))
             return -EBADMSG;
-        d->from += LENGTH + text + s->cipher->tag_bytes;
+        d->from += LENGTH + text + HKI_TAG;
         if (to == bytes) return (ssize_t)text;
         s->text = (size_t)(sealed - d->buffer);
         s->text_end = s->text + text;

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The encrypted records of bootstrap connections, query replies and, with HOCKET_SECURITY=private,
- * links. A seal stands between its user and the socket: bytes go in and come out as they do there.
+ * The encrypted records of bootstrap connections, query replies and links.
+ * A seal stands between its user and the socket: bytes go in and come out as they do there.
  * docs/internals/protocol.md is the standard for the bytes.
  *
  * A seal has buffers like those of the kernel. So bytes may still wait here when the link has none
@@ -14,37 +14,32 @@
 #include <sys/types.h>
 
 #define HKI_SMALL_RECORD 4096 /* bytes of plaintext */
+/* AES should not encrypt petabytes under one key (RFC 7253, section 5). */
+#define HKI_RECORDS_PER_KEY (UINT64_C(1) << 21)
 /* A record, and the length of the next one. */
-#define HKI_SEAL_BUFFER(text_bytes) (4 + (size_t)(text_bytes) + HKI_TAG_MOST + 4)
+#define HKI_SEAL_BUFFER(text_bytes) (4 + (size_t)(text_bytes) + HKI_TAG + 4)
 
 /* The fields belong to tcp_seal.c. */
 typedef struct hki_seal_direction {
     uint8_t key[HKI_KEY];
     uint64_t records;
-    void *context;   /* of the cipher */
+    hki_aead *aead;
     size_t from, to; /* bytes of the buffer: sealed ones that wait */
     uint8_t *buffer;
 } hki_seal_direction;
 
 typedef struct hki_seal {
-    const hki_cipher *cipher;
+    hki_cipher cipher;
     size_t max_text_bytes;
     hki_seal_direction out, in;
     size_t text, text_end; /* in.buffer: what was opened and not read yet */
 } hki_seal;
 
-typedef struct hki_small_seal {
-    hki_seal seal;
-    uint8_t buffers[2 * HKI_SEAL_BUFFER(HKI_SMALL_RECORD)];
-} hki_small_seal;
-
 /* For a connection whose ends have agreed on these keys. NULL without memory. */
-hki_seal *hki_seal_new(const hki_sodium *, const hki_cipher *, const hki_noise_keys *);
+hki_seal *hki_seal_new(hki_cipher, const hki_noise_keys *);
 /* The same with ChaCha20-Poly1305 and small records, in a thirtieth of the memory. */
-hki_seal *hki_seal_new_small(const hki_sodium *, const hki_noise_keys *);
+hki_seal *hki_seal_new_small(const hki_noise_keys *);
 void hki_seal_free(hki_seal *); /* it may be NULL */
-/* Makes a small seal without an allocation. The caller wipes it instead of freeing it. */
-void hki_seal_init_small(hki_small_seal *, const hki_sodium *, const hki_noise_keys *);
 
 /* Like hki_sock_write2 and hki_sock_read. -EBADMSG: somebody has changed what was sent. */
 ssize_t hki_seal_write2(hki_seal *, int fd, const void *a, size_t an, const void *b, size_t bn);

@@ -11,12 +11,7 @@
 
 enum { MOST = 300000, WIRE = 2 * MOST };
 
-static const hki_sodium *sodium;
 static uint8_t sent[MOST], got[MOST], wire[WIRE];
-
-typedef struct ciphers {
-    const hki_cipher *sender, *receiver;
-} ciphers;
 
 typedef struct ends {
     int fd[2]; /* of the sender and the receiver */
@@ -25,12 +20,11 @@ typedef struct ends {
 
 static int prepare(void **state)
 {
-    sodium = hki_sodium_get();
     hki_random(sent, sizeof sent);
     return 0;
 }
 
-static ends open_ends(ciphers of)
+static ends open_ends(hki_cipher of)
 {
     hki_noise_keys a, b;
     ends e;
@@ -38,8 +32,8 @@ static ends open_ends(ciphers of)
     memcpy(b.in, a.out, HKI_KEY);
     memcpy(b.out, a.in, HKI_KEY);
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, e.fd), 0);
-    e.seal[0] = hki_seal_new(sodium, of.sender, &a);
-    e.seal[1] = hki_seal_new(sodium, of.receiver, &b);
+    e.seal[0] = hki_seal_new(of, &a);
+    e.seal[1] = hki_seal_new(of, &b);
     return e;
 }
 
@@ -73,20 +67,14 @@ static void carry(ends *e, size_t n, size_t piece)
     assert_false(hki_seal_unsent(e->seal[0]) || hki_seal_unread(e->seal[1]));
 }
 
-/* Two hosts may have different libraries for the same cipher. */
-static void all_ciphers(void (*run)(ciphers))
+static void all_ciphers(void (*run)(hki_cipher))
 {
-    SKIP_IF(!sodium, "needs libsodium");
-    const hki_cipher *slow = &sodium->chacha, *fast = hki_chacha(), *aegis = &sodium->aegis;
-    run((ciphers){slow, slow});
-    if (fast != slow) {
-        run((ciphers){fast, slow});
-        run((ciphers){slow, fast});
-    }
-    if (aegis->seal) run((ciphers){aegis, aegis});
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
+    for (hki_cipher cipher = HKI_OCB; cipher <= HKI_CHACHA; cipher++)
+        run(cipher);
 }
 
-static void carry_all(ciphers of)
+static void carry_all(hki_cipher of)
 {
     static const size_t sizes[] = {1, 8, 64, 65, 4095, 4097, 131071, 131072, 131073, MOST};
     ends e = open_ends(of);
@@ -124,7 +112,7 @@ static size_t arrives(ends *e, size_t n)
     return in;
 }
 
-static void change_each_byte(ciphers of)
+static void change_each_byte(hki_cipher of)
 {
     size_t record = 1;
     for (size_t at = 0; at < record; at++) {
@@ -138,7 +126,7 @@ static void change_each_byte(ciphers of)
 
 static void a_changed_byte_is_noticed(void **state) { all_ciphers(change_each_byte); }
 
-static void exchange_records(ciphers of)
+static void exchange_records(hki_cipher of)
 {
     static const int orders[][3] = {{0, 2, 1}, {0, 0, 1}, {1, 0, 2}, {0, 2, 2}};
     static const size_t whole[] = {100, 100, 0, 100};
@@ -158,7 +146,7 @@ static void exchange_records(ciphers of)
 static void a_record_has_one_place(void **state) { all_ciphers(exchange_records); }
 
 /* The receiver's own records come back to it. */
-static void reflect(ciphers of)
+static void reflect(hki_cipher of)
 {
     ends e = open_ends(of);
     assert_int_equal(hki_seal_write2(e.seal[1], e.fd[1], sent, 100, NULL, 0), 100);
@@ -169,13 +157,25 @@ static void reflect(ciphers of)
 
 static void a_record_has_one_direction(void **state) { all_ciphers(reflect); }
 
+static void rekey(hki_cipher of)
+{
+    uint8_t first[HKI_KEY];
+    ends e = open_ends(of);
+    memcpy(first, e.seal[0]->out.key, HKI_KEY);
+    e.seal[0]->out.records = e.seal[1]->in.records = HKI_RECORDS_PER_KEY - 1;
+    carry(&e, MOST, MOST);
+    assert_memory_not_equal(first, e.seal[0]->out.key, HKI_KEY);
+    close_ends(&e);
+}
+
+static void both_ends_change_the_key(void **state) { all_ciphers(rekey); }
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_goes_in_comes_out),
-        cmocka_unit_test(a_changed_byte_is_noticed),
-        cmocka_unit_test(a_record_has_one_place),
-        cmocka_unit_test(a_record_has_one_direction),
+        cmocka_unit_test(what_goes_in_comes_out),   cmocka_unit_test(a_changed_byte_is_noticed),
+        cmocka_unit_test(a_record_has_one_place),   cmocka_unit_test(a_record_has_one_direction),
+        cmocka_unit_test(both_ends_change_the_key),
     };
     return cmocka_run_group_tests(tests, prepare, NULL);
 }

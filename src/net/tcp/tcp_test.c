@@ -431,7 +431,7 @@ static void an_attempt_is_repeated_at_once_if_a_link_broke(void **state)
 static void a_changed_record_is_no_message(void **state)
 {
     hki_failure_report n;
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     deliver(0, 8);
     const hki_link *l = hki_shared_link(comm(0), 1);
     const uint8_t record[100] = {8};
@@ -505,7 +505,7 @@ static void who_asks_does_not_keep_the_last_descriptor(void **state)
 {
     const uint64_t begin = hki_now_us();
     const hki_tcp *asked = (const hki_tcp *)w.end[1];
-    SKIP_IF(!w.job->sodium, "needs libsodium");
+    SKIP_IF(!w.job->name, "needs libcrypto");
     w.board[0]->ops->gone(w.board[0], 1, begin);
     w.board[0]->ops->gone(w.board[0], 1, begin + 50000);
     const hki_link *l = control_link(0);

@@ -32,7 +32,6 @@ from ..optimization import _switch
 from . import _group, _rendezvous
 from ._group import Group, Joined, Options
 
-_encrypted: set[str] = set()  # the names of rendezvous, which subgroups share
 _offered: dict[int, tuple[Joined, _selection.Facts]] = {}  # by the id() of a store
 
 
@@ -128,7 +127,8 @@ def _bootstrap_through_store(
             if dials and not is_basic:
                 _rendezvous.listen(o.store, o.group_rank, made)
             library().hold.hk_tool_bootstrap_set_flags(flags)
-            return _bootstrap.create_at(at, o.group_rank, o.group_size, made, settings)
+            public = _bootstrap.without_secret(made)
+            return _bootstrap.create_at(at, o.group_rank, o.group_size, public, settings)
 
     answers = _rendezvous.Answers(o.store, o.group_size, made, identity)
     try:
@@ -155,10 +155,7 @@ def digest(value: object) -> str:
 def bootstrap(o: Any, pg_options: Any, behavior: Behavior, flags: int = 0) -> Joined:
     """Returns a communicator that shares nothing with earlier ones."""
     with _gloo_settings.translated(behavior, o.group_rank) as variables:
-        handle, name = _bootstrap_through_store(o, pg_options, behavior, flags, variables)
-    if _gloo_settings.is_private(variables):
-        _encrypted.add(name)
-    return handle, name
+        return _bootstrap_through_store(o, pg_options, behavior, flags, variables)
 
 
 def bootstrap_from_launcher(timeout: timedelta, pg_options: Any) -> tuple[Handle, _selection.Facts]:
@@ -176,8 +173,6 @@ def bootstrap_from_launcher(timeout: timedelta, pg_options: Any) -> tuple[Handle
 def offering(store: Any, joined: Joined, facts: _selection.Facts) -> Iterator[None]:
     """Gives the communicator to the default group that uses ``store``, or else destroys it."""
     _offered[id(store)] = joined, facts
-    if _gloo_settings.is_private({}):
-        _encrypted.add(joined[1])
     try:
         yield
     finally:
@@ -190,9 +185,8 @@ def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavi
 
     In Gloo's place it waits for them, since programs rely on that of Gloo's bootstrap.
     """
-    name = parent._rendezvous_name
-    if behavior.reads_gloo_variables and _gloo_settings.wants_tls() and name not in _encrypted:
-        raise _gloo_settings.unencrypted_parent(parent._rank)
+    if behavior.reads_gloo_variables:
+        _gloo_settings.check_tls(parent._rank)
     # No tag: groups of the same ranks are told apart by how many there were before. torch's
     # names would not do, since with use_local_synchronization they differ between ranks.
     handle = parent._handle.group(ranks)
@@ -204,7 +198,7 @@ def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavi
         except BaseException:
             handle.destroy(0.0)
             raise
-    return handle, name
+    return handle, parent._rendezvous_name
 
 
 def set_parent(handle: Handle, parent: Group | None, ranks: list[int]) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 import socket
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from ... import _values
 from ..._errors import Error, escaped
@@ -18,20 +18,16 @@ _SECURITY = "HOCKET_SECURITY"
 _TLS = "GLOO_DEVICE_TRANSPORT=TCP_TLS"
 
 
-def wants_tls() -> bool:
-    return _values.getenv("GLOO_DEVICE_TRANSPORT") == "TCP_TLS"
-
-
-def is_private(variables: Mapping[str, str]) -> bool:
-    """Returns whether a bootstrap with these variables gives a communicator that encrypts."""
-    return _SECURITY in variables or _values.choice(_SECURITY) == "private"
-
-
-def unencrypted_parent(rank: int) -> Exception:
-    return Invalid(
-        f"rank {rank}: {_TLS}, but this group would use the connections of the default group, "
-        f"which are not encrypted: set {_SECURITY}=private on all ranks"
-    )
+def check_tls(rank: int) -> bool:
+    """Returns whether the program asks Gloo for TLS. Raises Invalid if hocket would not encrypt."""
+    if _values.getenv("GLOO_DEVICE_TRANSPORT") != "TCP_TLS":
+        return False
+    if (level := _values.choice(_SECURITY)) in ("secret", "off"):
+        raise Invalid(
+            f"rank {rank}: {_TLS} asks for encryption, but {_SECURITY}={level} has none: "
+            f"set {_SECURITY}=private, or unset one of them"
+        )
+    return True
 
 
 def connects_lazily() -> bool:
@@ -73,11 +69,4 @@ def _encryption(rank: int) -> dict[str, str]:
     if (name := _values.getenv("GLOO_DEVICE_TRANSPORT") or "TCP") not in ("TCP", "TCP_TLS"):
         text = f"hocket ignores GLOO_DEVICE_TRANSPORT={name}: for encryption, set it to TCP_TLS"
         warnings.warn(escaped(text), stacklevel=1)
-    if not wants_tls() or is_private({}):
-        return {}
-    if given := _values.getenv(_SECURITY):
-        raise Invalid(
-            f"rank {rank}: {_TLS} asks for encryption, but {_SECURITY}={given} has none: "
-            f"set {_SECURITY}=private, or unset one of them"
-        )
-    return {_SECURITY: "private"}
+    return {_SECURITY: "private"} if check_tls(rank) else {}
