@@ -208,7 +208,7 @@ def test_a_rank_that_stops_during_the_probe_is_named(tmp_path):
 
 
 def drop_probes(host):
-    """Their payload is zeros."""
+    """Their payload is zeros, which shows only without encryption."""
     zeros = f"-m string --algo kmp --hex-string |{'00' * 60}|"
     block(host, f"-p tcp {zeros} -m length --length 1400: -j DROP")
 
@@ -222,7 +222,7 @@ def test_calls_resume_beside_a_stalled_probe():
 
     hosts(2)
     drop_probes(1)
-    run([0, 1], work)
+    run([0, 1], work, HOCKET_SECURITY="secret")
 
 
 @pytest.mark.slow
