@@ -226,8 +226,9 @@ def test_a_terminated_job_blames_no_rank():
 
 def test_an_idle_job_and_its_name():
     with Job() as job:
-        command = [HOCKET, "run", "-n", 2, "--", SCRIPTED_RANK, "barrier", "sleep"]
+        command = [HOCKET, "run", "-n", 2, "--", SCRIPTED_RANK, "barrier", "print ready", "sleep"]
         job.start(command, job.environment() | {"HOCKET_JOB": "sweep 7"})
+        job.await_output()
         answer = job.await_cause("none", set(), "the last call was", "sweep 7")
         assert all(rank["idle_seconds"] >= 1 for rank in answer["ranks"])
         assert job.hocket("top", "sweep 7").count(" s ago: barrier #1") == 2
