@@ -223,16 +223,32 @@ static timing measure_distant(probe *p)
     }
 }
 
-/* Returns whether the slowest transfer of round 0 was between two hosts that are much faster. It
- * has then crossed an uplink of sites that were not detected. */
-static bool has_crossed_uplink(const uint32_t *received, const uint32_t *rate, uint32_t hosts)
+/* Returns whether a slowest transfer of round k was between two hosts that are much faster. */
+static bool is_unexplained(const hki_layout *l, const uint32_t *received, const uint32_t *rate,
+                           uint32_t k)
 {
-    size_t slowest = 0;
-    for (size_t host = 1; host < hosts; host++)
-        if (received[host * ROUNDS] < received[slowest * ROUNDS]) slowest = host;
-    return received[slowest * ROUNDS] &&
-           UPLINK_FACTOR * received[slowest * ROUNDS] <
-               hki_min(rate[slowest], rate[(slowest ? slowest : hosts) - 1]);
+    uint32_t least = UINT32_MAX;
+    for (size_t host = 0; host < l->hosts; host++)
+        least = (uint32_t)hki_min(least, received[host * ROUNDS + k]);
+    for (uint32_t host = 0; least && host < l->hosts; host++)
+        if (received[(size_t)host * ROUNDS + k] == least &&
+            (uint64_t)UPLINK_FACTOR * least <
+                hki_min(rate[host], rate[partner(l, host, -(1 << k))]))
+            return true;
+    return false;
+}
+
+/* On one switch, the slowest host explains the slowest transfer of every round. Any other has
+ * crossed an uplink of sites that were not detected. Load can hide that in round 0, since it lowers
+ * the rates of short transfers. More flows share the uplink in later rounds, which count once they
+ * are too long for a scheduling delay. */
+static bool has_crossed_uplink(const hki_layout *l, const timing rounds[ROUNDS],
+                               const uint32_t *received, const uint32_t *rate)
+{
+    for (uint32_t k = 0; k < rounds_of(l); k++)
+        if ((!k || rounds[k].longest_us >= CONFIRM_US) && is_unexplained(l, received, rate, k))
+            return true;
+    return false;
 }
 
 /* Sets this host's rate from the rounds of all hosts, and whether the hosts' rates differ. Between
@@ -267,7 +283,7 @@ static hk_status exchange_rates(const probe *p, const timing rounds[ROUNDS], uin
     }
     /* Plans by rate assume one switch, and would send more over an uplink. */
     const bool has_uplinks = !status && !c->layout->sites && !is_distant &&
-                             has_crossed_uplink(all, all + count, hosts);
+                             has_crossed_uplink(c->layout, rounds, all, all + count);
     if (!status) *own = all[count + own_host];
     if (has_uplinks || (!*own && c->layout->sites)) *own = best; /* or it is alone in its site */
     hki_free(all);

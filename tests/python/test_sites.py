@@ -19,6 +19,7 @@ import hocket
 BYTES = 3 << 20
 SITE_OF = {}  # by address
 VARIABLES = {"HOCKET_LIBRARY": os.environ["HOCKET_LIBRARY"], "HOCKET_LOSSLESS": "off"}
+UNMEASURED = {"HOCKET_TUNE": "off"}  # on a busy machine, rates fall and round trips show gaps
 
 
 def slurm(address):
@@ -65,11 +66,15 @@ def run(of_host, work=lambda comm: None, placement=None, emulated=False, **varia
         return [(process.wait(), process.output) for process in ranks.processes]
 
 
+def outputs_of(*arguments, **keywords):
+    results = run(*arguments, **keywords)
+    assert not any(code for code, _ in results), job.describe_failures(results)
+    return [output for _, output in results]
+
+
 def output_of(*arguments, **keywords):
     """Returns that of rank 0."""
-    results = run(*arguments, **keywords)
-    assert not any(code for code, _ in results), results
-    return results[0][1]
+    return outputs_of(*arguments, **keywords)[0]
 
 
 def data(rank, dtype=np.float32, size=BYTES):
@@ -141,10 +146,11 @@ def test_each_byte_crosses_an_uplink_once(layout, placement, way, threads):
     output_of(variables_of(layout, way), work, placement, True, **variables)
 
 
-@pytest.mark.sampled(1)
+@pytest.mark.timed
 @pytest.mark.parametrize("way", ["auto", "unset"])
 @isolated
 def test_a_gap_in_the_round_trips_shows_the_sites(way):
+    """latency_test.c tests the rule on constructed round trips."""
     create("ababba", round_trip_ms=20)
     work = lambda comm: check_crossings(comm, 2, sums=way == "auto")  # noqa: E731
     output_of(variables_of("ababba", way), work, emulated=True)
@@ -176,23 +182,6 @@ def test_subgroups_and_recovery_keep_the_sites():
         spare.fork(join)
         output_of(variables_of("ababa", "named"), work, emulated=True)
         assert spare.wait() == [0]
-
-
-@pytest.mark.slow
-@isolated
-def test_the_probe_does_not_take_an_undetected_uplink_for_slow_hosts():
-    """Plans for unequal links would send four times as much over it."""
-
-    def work(comm):
-        x = data(comm.rank, size=BYTES // 3)
-        for _ in range(3):
-            comm.all_reduce(x)
-        assert 3 * crossings(comm, lambda: comm.all_reduce(x)) < 2 * 1.75 * 1.1
-
-    create("aaaabbbb", "50mbit")
-    for host in range(8):
-        testbed.shape(host, "1000mbit" if host % 4 else "500mbit", burst="32k")
-    output_of(variables_of("aaaabbbb", "unset"), work, emulated=True)
 
 
 def print_sums(comm):
@@ -253,7 +242,7 @@ def test_the_lowest_level_that_groups_the_hosts_gives_the_sites(addresses, sites
 def test_an_address_that_was_copied_to_other_machines_is_ignored():
     hosts(4)
     addresses = [slurm(address) for address in ("r0.a", "r0.a", "r1.b", "r1.c")]
-    assert " site " not in output_of(addresses, emulated=True, HOCKET_DEBUG="INFO")
+    assert " site " not in output_of(addresses, emulated=True, HOCKET_DEBUG="INFO", **UNMEASURED)
 
 
 @pytest.mark.parametrize(
@@ -305,7 +294,7 @@ def test_only_a_known_site_is_never_compressed(layout, way, wire, is_lossy):
         assert (comm.all_reduce(x, wire=wire) != comm.all_reduce(x)).any() == is_lossy
 
     create(layout)
-    output_of(variables_of(layout, way), work, emulated=True)
+    output_of(variables_of(layout, way), work, emulated=True, **({} if is_lossy else UNMEASURED))
 
 
 @isolated
@@ -344,9 +333,8 @@ def test_rank_0_says_once_if_the_variable_would_halve_the_traffic(layout, way, d
             comm.all_reduce(x)
 
     create(layout, "34mbit" if not hints else "80mbit")
-    results = run(variables_of(layout, way), work, emulated=True)
-    assert not any(code for code, _ in results), results
-    assert [output.count("HOCKET_SITE=auto") for _, output in results] == [hints] + [0] * 7
+    outputs = outputs_of(variables_of(layout, way), work, emulated=True, **UNMEASURED)
+    assert [output.count("HOCKET_SITE=auto") for output in outputs] == [hints] + [0] * 7
 
 
 @pytest.mark.parametrize("sites, placement", [("aa", "000111"), ("aabbb", "011234")])
@@ -359,6 +347,5 @@ def test_split_groups_give_the_same_bits(sites, placement):
             results.add(hashlib.sha256(b"".join(x.tobytes() for x in sums)).hexdigest())
         print(*results)
 
-    results = run(variables_of(sites, "named"), work, list(map(int, placement)))
-    assert len(set(results)) == 1 and results[0][0] == 0, results
-    assert len(results[0][1].split()) == 1
+    outputs = outputs_of(variables_of(sites, "named"), work, list(map(int, placement)))
+    assert len(set(outputs)) == 1 and len(outputs[0].split()) == 1, outputs

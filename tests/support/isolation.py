@@ -62,10 +62,13 @@ def isolated(case: Callable[..., None]) -> Callable[..., None]:
                 (forked.folder / "skip").write_text(str(reason))
 
         with job.Job() as forked:
-            code = forked.fork(child).wait(10 * job.TIMEOUT_S)
+            process = forked.fork(child)
+            code = process.wait(10 * job.TIMEOUT_S)
             if (forked.folder / "skip").exists():
                 pytest.skip((forked.folder / "skip").read_text())
-            assert code == 0, "see the captured standard error"
+            if code:
+                error = job.last_error(process.output).removeprefix("AssertionError: ")
+                raise AssertionError(f"{error} (exit code {code})")
 
     return run_forked
 

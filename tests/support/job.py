@@ -16,6 +16,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -57,6 +58,22 @@ def wait_until(
         if expired:
             raise TimeoutError(f"waited {timeout_s:g} s for {what}; last value: {value!r}")
         time.sleep(interval_s)
+
+
+def last_error(output: str) -> str:
+    """Returns the text of the last uncaught exception, or else the end of the output."""
+    parts = re.split(r"Traceback \(most recent call last\):\n(?: .*\n)*", output)
+    return (parts[-1] if len(parts) > 1 else output[-500:]).strip()
+
+
+def describe_failures(results: Sequence[tuple[int, str]]) -> str:
+    """Summarizes the ranks' exit codes and outputs. Assertions lead, as they fail other ranks."""
+    ranks: dict[str, list[int]] = {}
+    for rank, (code, output) in enumerate(results):
+        if code:
+            ranks.setdefault(f"{last_error(output)} (exit code {code})", []).append(rank)
+    errors = sorted(ranks, key=lambda error: not error.startswith("AssertionError"))
+    return "\n".join(f"ranks {ranks[error]}: {error}" for error in errors)
 
 
 def local(command: Sequence[str], variables: Mapping[str, str]) -> list[str]:
