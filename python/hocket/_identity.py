@@ -7,7 +7,7 @@ import ctypes
 
 from ._library import library
 
-_IDENTITY_BYTES = 280
+_IDENTITY_BYTES = 392
 _CONFLICT_BYTES = 192
 NONE = bytes(_IDENTITY_BYTES)
 

@@ -243,6 +243,8 @@ static const hki_setting table[] = {
      .help = "Where ranks of this host read each other's state. Set by `hocket run`."},
     {"HOCKET_LAUNCH", TEXT("any text"),
      .help = "Marks the processes of a job. Set by `hocket run`."},
+    {"HOCKET_COMMAND", TEXT("any text"),
+     .help = "A fingerprint of the command, for the job identity. Set by `hocket run --nodes`."},
     {"HOCKET_FAULT", TEXT("flip:rank=R,op=N,byte=B"), .help = "Injects a fault. Test builds only."},
     {"HOCKET_WIRE_VERSION", TEXT("a number"), .must_agree = true,
      .help = "Simulates another protocol version. Test builds only."},

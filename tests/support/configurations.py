@@ -184,7 +184,7 @@ EXCUSED = {
     "it only ends a trace; see tests/diagnosis": "HOCKET_TRACE_BYTES",
     "a launcher sets it; see tests/clusters": """
         HOCKET_RANK HOCKET_RANKS HOCKET_JOB HOCKET_STATUS_FILE HOCKET_ACTIVITY_FD
-        HOCKET_ACTIVITY_SLOT HOCKET_HEADS_FD HOCKET_LAUNCH""",
+        HOCKET_ACTIVITY_SLOT HOCKET_HEADS_FD HOCKET_LAUNCH HOCKET_COMMAND""",
     "it selects addresses, and needs the emulated hosts of tests/deployment": """
         HOCKET_ADDR HOCKET_PORT HOCKET_PORT_RANGE HOCKET_ADVERTISE_ADDR""",
     "it only says where a library or program is": """

@@ -22,6 +22,7 @@
 /* For the rank that made another fail to end itself: hk_fail and hk_comm_destroy wait until the
  * others have heard why. */
 #define LAUNCH_BLAME_US 2000000u
+#define LAUNCH_FINGERPRINT_BYTES 64
 
 typedef struct launch_options {
     const char *name;        /* "hocket run", for messages */
@@ -35,10 +36,13 @@ typedef struct launch_options {
     int min_ranks;                /* with which the job continues here; 0: any failure ends it */
     int max_respawns;             /* replacements to start here, in total */
     char **argv;                  /* program and arguments, NULL-terminated */
+    char fingerprint[LAUNCH_FINGERPRINT_BYTES]; /* of argv; nodes > 1 only */
 } launch_options;
 
 /* Starts the ranks, waits for all, leaves nothing behind. Returns the exit code. */
 int launch(const launch_options *);
+/* Sets `fingerprint`, the value of HOCKET_COMMAND. */
+void launch_set_fingerprint(launch_options *);
 /* The path of this program, which starts itself as ranks. Exits if it is unknown. */
 char *launch_self(void);
 /* Runs the current sub-command as the ranks of a job, with `option` before its arguments. */

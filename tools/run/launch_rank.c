@@ -22,13 +22,18 @@ static void set_number(const char *name, long v)
 
 static void set_rendezvous_address(const launch_job *j)
 {
-    static const char *const others[] = {"HOCKET_ADDR", "HOCKET_PORT", "MASTER_ADDR", "MASTER_PORT",
-                                         "TORCHELASTIC_USE_AGENT_STORE"};
+    static const char *const others[] = {"HOCKET_ADDR",
+                                         "HOCKET_PORT",
+                                         "MASTER_ADDR",
+                                         "MASTER_PORT",
+                                         "TORCHELASTIC_USE_AGENT_STORE",
+                                         "HOCKET_COMMAND"};
     for (unsigned i = 0; i < sizeof others / sizeof *others; i++)
         unsetenv(others[i]); /* an outer job's */
     if (j->o->nodes > 1) {
         setenv("HOCKET_ADDR", j->o->addr, 1);
         setenv("HOCKET_PORT", j->o->port, 1);
+        setenv("HOCKET_COMMAND", j->o->fingerprint, 1);
     } else {
         const char *name = tool_getenv("HOCKET_JOB");
         char job[100];

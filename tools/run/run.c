@@ -146,6 +146,7 @@ static int run(int argc, char **argv)
                           .args_doc = "-- PROGRAM [ARGS...]",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, ARGP_IN_ORDER);
+    if (given.nodes > 1) launch_set_fingerprint(&given);
     return launch(&given);
 }
 

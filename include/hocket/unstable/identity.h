@@ -11,7 +11,7 @@
 extern "C" {
 #endif
 
-#define HK_TOOL_IDENTITY_BYTES 280
+#define HK_TOOL_IDENTITY_BYTES 392
 #define HK_TOOL_CONFLICT_BYTES 192
 
 /* Writes the identity that launchers offer to this process, which is `rank` of the job's `ranks`.

@@ -11,8 +11,8 @@
 
 #include <stdio.h>
 
-/* A field from JOB_STEP on is set only if that launcher started all ranks of the job. */
-enum { JOB_NAME, ALLOCATION, JOB_STEP, MPI_JOB, TORCHRUN, FIELDS };
+/* A field from JOB_STEP to TORCHRUN is set only if that launcher started all ranks of the job. */
+enum { JOB_NAME, ALLOCATION, JOB_STEP, MPI_JOB, TORCHRUN, COMMAND, PORTABLE_COMMAND, FIELDS };
 enum { HASH_BYTES = 8, LABEL_BYTES = 48, FIELD_BYTES = HASH_BYTES + LABEL_BYTES };
 _Static_assert(HK_TOOL_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/internals/protocol.md");
 
@@ -104,11 +104,25 @@ static void read_mpi_job(uint8_t *identity, uint32_t rank, uint32_t ranks)
     }
 }
 
+/* `hocket run --nodes` has no job id. It sets "HASH:NAME #HASH" (tools/run/launch_fingerprint.c).
+ */
+static void read_command(uint8_t *identity)
+{
+    char portable[HKI_LAUNCHER_VALUE_BYTES];
+    char *colon = hki_launcher_env("HOCKET_COMMAND", portable) ? strchr(portable, ':') : NULL;
+    if (!colon) return;
+    *colon = 0;
+    set_field(identity, COMMAND, "command", colon + 1);
+    set_field(identity, PORTABLE_COMMAND, "command", portable);
+}
+
 void hki_identity_read(uint32_t rank, uint32_t ranks, uint8_t identity[HK_TOOL_IDENTITY_BYTES])
 {
     memset(identity, 0, HK_TOOL_IDENTITY_BYTES);
-    if (!hki_launcher_env_job_is_generated() || hki_launcher_env_number("HOCKET_RANKS", 0) == ranks)
+    const bool is_whole_run = hki_launcher_env_number("HOCKET_RANKS", 0) == ranks;
+    if (!hki_launcher_env_job_is_generated() || is_whole_run)
         set_variable(identity, JOB_NAME, "HOCKET_JOB");
+    if (is_whole_run) read_command(identity);
     read_allocation(identity);
     read_slurm_step(identity, rank, ranks);
     /* Each `flux run` has its own id, like a Slurm step. Batch scripts have none. */
@@ -127,18 +141,25 @@ static uint64_t hash_of(const uint8_t *identity, size_t field)
     return hki_get64(identity + field * FIELD_BYTES);
 }
 
+static bool differ(const uint8_t *a, const uint8_t *b, size_t field)
+{
+    return hash_of(a, field) && hash_of(b, field) && hash_of(a, field) != hash_of(b, field);
+}
+
 /* Returns the field that shows two identities to be of different jobs, or FIELDS. */
 static size_t conflicting_field(const uint8_t *a, const uint8_t *b)
 {
     if (hash_of(a, JOB_NAME) != hash_of(b, JOB_NAME)) return JOB_NAME;
     if (hash_of(a, JOB_NAME)) return FIELDS;
-    bool related = false, spanning = false;
-    for (size_t field = ALLOCATION; field < FIELDS; field++) {
+    bool related = false, spanning = false, one_launcher = false;
+    for (size_t field = ALLOCATION; field < COMMAND; field++) {
         const uint64_t x = hash_of(a, field), y = hash_of(b, field);
-        if (x && y && x != y) return field;
+        if (differ(a, b, field)) return field;
         related |= x && y;
         spanning |= field >= JOB_STEP && (x || y);
+        one_launcher |= field >= JOB_STEP && x && y;
     }
+    if (!one_launcher && differ(a, b, COMMAND) && differ(a, b, PORTABLE_COMMAND)) return COMMAND;
     /* If one launcher started all ranks, any two of them have a field in common. */
     return spanning && !related ? ALLOCATION : FIELDS;
 }

@@ -19,6 +19,8 @@ static const char *compare(uint32_t ranks, const char *common, const char *first
 
 #define SRUN "SLURM_JOB_ID=7,SLURM_STEP_ID=0,SLURM_NTASKS=2,SLURM_PROCID=@,"
 #define MPIRUN "OMPI_COMM_WORLD_SIZE=2,OMPI_COMM_WORLD_RANK=@,"
+#define COMMAND_A "HOCKET_COMMAND=1:a"
+#define COMMAND_B "HOCKET_COMMAND=2:b"
 
 static void different_jobs_are_named(void **state)
 {
@@ -45,6 +47,8 @@ static void different_jobs_are_named(void **state)
     assert_non_null(strstr(compare(2, "JOB_ID=7", "SGE_TASK_ID=1", "SGE_TASK_ID=2"), "7[2]"));
     assert_non_null(strstr(compare(2, "", SRUN, ""), "no job id"));
     assert_non_null(strstr(compare(8, SRUN "LOCAL_WORLD_SIZE=4", "", "SLURM_STEP_ID=1"), "STEP"));
+    assert_non_null(strstr(compare(2, "HOCKET_RANKS=2,SLURM_JOB_ID=7", COMMAND_A, COMMAND_B),
+                           "(command=b; this is command=a)"));
     char a[400], b[400];
     snprintf(a, sizeof a, "HOCKET_JOB=%0300d", 1);
     snprintf(b, sizeof b, "HOCKET_JOB=%0300d", 2);
@@ -65,6 +69,13 @@ static void one_job_is_accepted(void **state)
         {"OMPI_COMM_WORLD_SIZE=1,OMPI_COMM_WORLD_RANK=0", "PMIX_NAMESPACE=1", "PMIX_NAMESPACE=2"},
         {"WORLD_SIZE=2,ROLE_WORLD_SIZE=1", "TORCHELASTIC_RUN_ID=a", "TORCHELASTIC_RUN_ID=b"},
         {"HOCKET_RANKS=1", "HOCKET_JOB=a,HOCKET_LAUNCH=a", "HOCKET_JOB=b,HOCKET_LAUNCH=b"},
+        /* hocket run --nodes */
+        {"HOCKET_RANKS=2", COMMAND_A, "HOCKET_COMMAND=1:b"},
+        {"HOCKET_RANKS=2", COMMAND_A, "HOCKET_COMMAND=2:a"},
+        {"HOCKET_RANKS=2", COMMAND_A, ""},
+        {"HOCKET_RANKS=4", COMMAND_A, COMMAND_B},
+        {"HOCKET_RANKS=2,HOCKET_JOB=a", COMMAND_A, COMMAND_B},
+        {SRUN "HOCKET_RANKS=2", COMMAND_A, COMMAND_B},
         /* ssh from a batch script or an interactive shell */
         {"", SRUN "SLURM_STEP_ID=", ""},
         {"", SRUN "SLURM_STEP_ID=4294967290", ""},
