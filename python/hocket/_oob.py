@@ -82,4 +82,11 @@ def init_mpi(mpi_comm: Any, **settings: Any) -> Comm:
         raise _errors.Invalid("init_mpi: mpi_comm is COMM_NULL: only members may call this")
     if mpi_comm.Is_inter():
         raise _errors.Invalid("init_mpi: mpi_comm is an intercommunicator: pass mpi_comm.Merge()")
-    return init_oob(mpi_comm.Get_rank(), mpi_comm.Get_size(), mpi_comm.allgather, **settings)
+
+    def all_gather(data: bytes) -> list[bytes]:
+        """mpi4py's lowercase allgather would unpickle what the other ranks send."""
+        blocks = bytearray(len(data) * mpi_comm.Get_size())
+        mpi_comm.Allgather(data, blocks)
+        return [bytes(blocks[at : at + len(data)]) for at in range(0, len(blocks), len(data))]
+
+    return init_oob(mpi_comm.Get_rank(), mpi_comm.Get_size(), all_gather, **settings)

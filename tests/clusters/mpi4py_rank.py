@@ -23,6 +23,7 @@ def compare(mpi: MPI.Intracomm) -> None:
 
 
 def main() -> None:
+    MPI.pickle.__init__(None, lambda _: pytest.fail("unpickled a message"))
     world = MPI.COMM_WORLD
     half = world.Split(world.rank % 2, -world.rank)
     compare(world)

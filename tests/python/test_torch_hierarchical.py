@@ -221,6 +221,7 @@ def test_each_rank_sends_only_its_shard(tmp_path):
         assert int8 == pytest.approx(1 / 2 / 4, rel=0.05)
 
 
+@mock.patch.object(dist.distributed_c10d, "_unpickler", None)  # no peer's data may reach it
 def errors(rank, ranks, place):
     state = start_on_two_hosts(rank, ranks, place)
     intra, inter, world = state.intra_group, state.inter_group, dist.group.WORLD

@@ -13,6 +13,7 @@ neither the CPU nor the stream of the backward pass.
 
 # Without `from __future__ import annotations`: DDP compares the types of a hook with its own.
 
+import json
 import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,9 +31,20 @@ from ._saved_group import resolve_group, save_group
 
 
 def _gather(value: Any, group: Any) -> list[Any]:
-    values = [None] * dist.get_world_size(group)
-    dist.all_gather_object(values, value, group=group)
-    return values
+    """Sends JSON, because all_gather_object would unpickle what the other ranks send."""
+    group = dist.group.WORLD if group is None else group
+    ranks, kinds = dist.get_world_size(group), [device.type for device in group._device_types]
+    device = kinds[0] if kinds and "cpu" not in kinds else "cpu"
+
+    def gather(numbers: list[int], dtype: torch.dtype) -> list[Any]:
+        own = torch.tensor(numbers, dtype=dtype, device=device)
+        parts = [torch.empty_like(own) for _ in range(ranks)]
+        dist.all_gather(parts, own, group)
+        return [part.tolist() for part in parts]
+
+    text = json.dumps(value).encode()
+    (size,) = max(gather([len(text)], torch.int64))
+    return [json.loads(bytes(part)) for part in gather(list(text.ljust(size)), torch.uint8)]
 
 
 def hierarchical_groups(
@@ -130,7 +142,8 @@ class HierarchicalState:
     def __init__(self, intra_group: Any, inter_group: Any, *, group: Any = None) -> None:
         inter = _members(inter_group)
         mine = _Layout(_members(intra_group), inter, bool(inter and backend_of(inter_group)))
-        if error := _layout_error(dict(_gather((dist.get_rank(), mine), group))):
+        layouts = {r: _Layout(*fields) for r, fields in _gather((dist.get_rank(), mine), group)}
+        if error := _layout_error(layouts):
             raise Invalid(
                 f"rank {dist.get_rank()}: HierarchicalState: {error}; "
                 "hocket.torch.hierarchical_groups() creates suitable groups"
