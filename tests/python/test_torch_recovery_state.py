@@ -1,9 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """FaultTolerant: snapshots, transfers, their verification, the sampler and local SGD."""
 
-import argparse
 import multiprocessing
-import os
 import random
 import warnings
 from collections import Counter, deque
@@ -26,7 +24,7 @@ from hocket.torch import ElasticBatchSampler, FaultTolerant, LocalSGD  # noqa: E
 from hocket.torch.recovery._replica import Replica  # noqa: E402
 from hocket.torch.recovery._replica_state import ReplicaState  # noqa: E402
 from hocket.torch.recovery._state_transfer import (  # noqa: E402
-    classes_beside,
+    allow_list,
     deserialize,
     serialize,
 )
@@ -176,7 +174,7 @@ def restoring(rank, ranks, place):
     replica.snapshot()
     assert {b.data_ptr() for b in replica._snapshot._buffers} == addresses
     group = receiver[1].param_groups[0]
-    received.load(deserialize(serialize(sent.save()), received.save))
+    received.load(deserialize(serialize(sent.save()), allow_list(received.save(), replica)))
     assert describe(*receiver) == before and receiver[0].rank == 1
     assert receiver[1].param_groups[0] is group
 
@@ -184,29 +182,6 @@ def restoring(rank, ranks, place):
 def test_rollback_and_transfer_restore_everything(tmp_path):
     """A backward pass in this process could start threads, and break those of later forks."""
     run(1, tmp_path, restoring)
-
-
-class Projector:
-    pass
-
-
-class Touch:
-    def __init__(self, path):
-        self.path = path
-
-    def __reduce__(self):
-        return os.mkdir, (str(self.path),)
-
-
-def test_a_transfer_runs_code_only_if_the_own_state_needs_it(tmp_path):
-    data = serialize({"state": Touch(tmp_path / "made")})
-    with pytest.raises(hocket.Invalid, match="add_safe_globals"):
-        deserialize(data, lambda: {"state": torch.ones(1), "lr": numpy.float64(1)})
-    assert not (tmp_path / "made").exists()
-    helper = serialize(Projector())
-    assert type(deserialize(helper, dict, classes_beside([Projector()]))) is Projector
-    options = argparse.Namespace(lr=1)
-    assert deserialize(serialize(options), argparse.Namespace) == options
 
 
 SAMPLES, EPOCHS = 25, 3  # one sample is left for the last batch of 6

@@ -79,6 +79,7 @@ class FaultTolerant:
             reject(f"on_recovery is {on_recovery!r}: pass a function without arguments")
         self._replica = Replica(objects)
         _replica_checks.check_replica(self._replica)
+        _state_transfer.check(self._replica)
         self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
         self._settings = JobSettings(self._replica)
         self._settings.add("snapshot_every", self, "_snapshot_every")
@@ -134,6 +135,7 @@ class FaultTolerant:
         if self._has_started:
             reject("steps() was called before: use one loop for the steps of all epochs")
         _replica_checks.check_replica(self._replica)  # a hook may have been added since
+        _state_transfer.check(self._replica)  # or a checkpoint loaded
         self._has_started, self._stop = True, stop
         self._settings.add("the number of steps", self, "_stop")
         return self._run(start)
@@ -310,8 +312,8 @@ class FaultTolerant:
         data = _state_transfer.broadcast(comm, root, lambda: _state_transfer.serialize(own_state()))
         if not is_receiver:
             return
-        allowed = _state_transfer.classes_beside(self._replica.optimizers)
-        job, state = _state_transfer.deserialize(data, own_state, allowed)
+        allowed = _state_transfer.allow_list(own_state(), self._replica)
+        job, state = _state_transfer.deserialize(data, allowed)
         step, max_ranks, job_is_native, is_adam_fused, settings = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"

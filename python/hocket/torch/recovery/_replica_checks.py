@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import os
-import pickle
 import sys
 from collections.abc import Sequence
 from typing import Any, NoReturn
@@ -109,9 +108,3 @@ def check_replica(replica: Replica) -> None:
             reject("requires_grad has changed since DDP was constructed: create this object first")
     if any(outer._group not in (None, dist.group.WORLD) for outer in replica.local_sgd):
         _unsupported("LocalSGD is not on the default process group")
-    for other in replica.others:
-        try:
-            pickle.dumps(other.state_dict())
-        except (pickle.PicklingError, AttributeError, TypeError) as error:
-            name = type(other).__name__
-            reject(f"{name}.state_dict() cannot be pickled ({error}): return plain data from it")

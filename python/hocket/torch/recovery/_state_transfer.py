@@ -1,32 +1,33 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sends training state between ranks."""
+"""Sends training state between ranks.
+
+The data is torch.save's archive of the tensors, a pickle of the rest, and the archive's size.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import io
 import pickle
-import sys
-from collections import deque
-from collections.abc import Callable, Iterable, Sequence
-from types import SimpleNamespace
+import re
+from collections.abc import Callable
 from typing import Any
 
 import torch
 
 from ..._comm import Comm
+from ..._errors import escaped
+from ._replica import Replica
 from ._replica_checks import reject
+from ._unpickler import AllowList, Pickler, Unpickler
 
-
-class _Pickler(pickle.Pickler):
-    def reducer_override(self, value: Any) -> Any:
-        """With weights_only, PyTorch appends to nothing but lists."""
-        return (deque, (list(value), value.maxlen)) if type(value) is deque else NotImplemented
+_REMEDY = "If you trust that, pass it to torch.serialization.add_safe_globals on all ranks"
 
 
 def serialize(value: Any) -> memoryview:
-    stream = io.BytesIO()
-    torch.save(value, stream, pickle_module=SimpleNamespace(__name__="pickle", Pickler=_Pickler))
+    pickler, stream = Pickler(value), io.BytesIO()
+    torch.save(pickler.tensors, stream)
+    stream.writelines([pickler.stream.getbuffer(), stream.tell().to_bytes(8, "little")])
     return stream.getbuffer()
 
 
@@ -41,49 +42,58 @@ def broadcast(comm: Comm, root: int, make: Callable[[], Any]) -> memoryview:
     return data
 
 
-def _numpy_types() -> list[Any]:
-    """Returns what the pickles of numeric arrays and scalars refer to."""
-    if (numpy := sys.modules.get("numpy")) is None:
-        return []
-    makers = [value.__reduce__()[0] for value in (numpy.zeros(1), numpy.float64())]
-    dtypes = {type(numpy.dtype(code)) for code in "?bhilqBHILQefdFD"}
-    return [numpy.ndarray, numpy.dtype, *makers, *dtypes]
+def allow_list(state: Any, replica: Replica) -> AllowList:
+    return AllowList(state, [*replica.objects, *replica.modules()], replica.optimizers)
 
 
-def classes_beside(optimizers: Iterable[Any]) -> list[type]:
-    """Returns the classes of the packages that define these, apart from PyTorch.
-
-    An optimizer may create such objects in its first step, so a new rank's state has none yet.
-    """
-    packages = {type(o).__module__.partition(".")[0] for o in optimizers} - {"torch"}
-    modules = [m for name, m in sys.modules.copy().items() if name.partition(".")[0] in packages]
-    classes = {v for module in modules for v in vars(module).values() if isinstance(v, type)}
-    return [c for c in classes if str(c.__module__).partition(".")[0] in packages]
-
-
-def _load(data: memoryview, allowed: Iterable[Any]) -> Any:
+def _load_tensors(archive: memoryview, allowed: AllowList) -> Any:
+    # Before PyTorch 2.6, an older format than ZIP ignores weights_only.
+    if bytes(archive[:4]) != b"PK\x03\x04":
+        raise pickle.UnpicklingError("has no archive of tensors")
     with contextlib.ExitStack() as stack:
         if hasattr(torch.serialization, "safe_globals"):  # from PyTorch 2.5
-            known = torch.serialization.get_safe_globals()  # the context would remove these
-            added = [kind for kind in (deque, *_numpy_types(), *allowed) if kind not in known]
+            known = set(map(id, torch.serialization.get_safe_globals()))  # it would remove these
+            added = [value for key, value in allowed.callables.items() if key not in known]
             stack.enter_context(torch.serialization.safe_globals(added))
-        return torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
+        try:
+            return torch.load(io.BytesIO(archive), map_location="cpu", weights_only=True)
+        except pickle.UnpicklingError as error:  # its text recommends weights_only=False
+            name = re.search(r"GLOBAL (\S+)", str(error))
+            what = name[1] if name else "an attribute that weights_only refuses"
+            raise pickle.UnpicklingError(f"has a tensor with {what}") from None
 
 
-def deserialize(
-    data: memoryview, own_state: Callable[[], Any], allowed: Sequence[type] = ()
-) -> Any:
-    """Lets ``data`` run any code only if this rank's own state cannot be loaded without that."""
+def deserialize(data: memoryview, allowed: AllowList) -> Any:
+    size = int.from_bytes(data[-8:], "little")
     try:
-        return _load(data, allowed)
+        return Unpickler(data[size:-8], _load_tensors(data[:size], allowed), allowed).load()
     except pickle.UnpicklingError as error:
-        refusal = error
-    try:
-        _load(serialize(own_state()), allowed)
-    except pickle.UnpicklingError:
-        return torch.load(io.BytesIO(data), map_location="cpu", weights_only=False)
-    reject(
-        "the state of another rank holds objects of a type that this rank's does not. If you "
-        "expect that, pass the type to torch.serialization.add_safe_globals on all ranks. "
-        f"{refusal}"
-    )
+        reject(
+            f"the state of another rank {escaped(str(error))}, which this rank's own state does "
+            f"not allow. {_REMEDY}"
+        )
+
+
+def _check_state(state: Any, replica: Replica) -> None:
+    """Copies no ordinary tensor."""
+    pickler, allowed, archive = Pickler(state), allow_list(state, replica), io.BytesIO()
+    ordinary = torch.Tensor, torch.nn.Parameter
+    torch.save([t for t in pickler.tensors if type(t) not in ordinary or vars(t)], archive)
+    _load_tensors(archive.getbuffer(), allowed)
+    Unpickler(pickler.stream.getbuffer(), pickler.tensors, allowed).load()
+
+
+def check(replica: Replica) -> None:
+    """Rejects a state that another rank with the same state would not load."""
+    for position, owner in enumerate(replica.objects, 1):
+        name = f"{type(owner).__name__}.state_dict() (argument {position})"
+        state = owner.state_dict()
+        try:
+            _check_state(state, replica)
+        except pickle.UnpicklingError as error:
+            reject(
+                f"no rank would load {name}, since its pickle {error}. {_REMEDY}, or else return "
+                "plain data"
+            )
+        except (pickle.PicklingError, AttributeError, RuntimeError, TypeError) as error:
+            reject(f"{name} cannot be pickled ({error}): return plain data from it")
