@@ -221,6 +221,13 @@ def test_launcher_names_the_process_that_raised():
     assert re.search(r"hocket run: rank 1 \(pid \d+\) ended with ValueError: bad batch", output)
 
 
+def test_a_node_with_another_command_is_refused():
+    with job.Job({"HOCKET_JAX": 1}) as ranks:
+        node = lambda r: {"HOCKET_JOB": "", "HOCKET_COMMAND": f"{r}:job{r}"}  # noqa: E731
+        _, other = start_by_hand(ranks, 2, ["total"], node)
+        job.wait_until(lambda: "another job (command=job0; this is command=job1)" in other.output)
+
+
 def test_processes_must_agree():
     with job.Job() as ranks:
         start_by_hand(ranks, 2, ["total"], lambda rank: {"HOCKET_JAX": 1} if rank else {})

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from .. import _bootstrap, _errors, _exit, _handle, _uncaught, _values
+from .. import _bootstrap, _errors, _exit, _handle, _identity, _uncaught, _values
 from .._library import Config, library
 from . import _private
 
@@ -54,9 +54,14 @@ def _create(ranks: list[int], total: int) -> Any:
     if processes == 1:
         _check(library().free.hk_comm_create_local_config(comms, total, ctypes.byref(config)))
         return comms
+    # Under `hocket run --nodes`, another job's node may have reached the coordinator.
+    own = _identity.read(process, processes) if "HOCKET_COMMAND" in os.environ else _identity.NONE
     if process == 0:
-        store.key_value_set_bytes(_ID_KEY, _bootstrap.create_id())
-    job = _bootstrap.without_secret(store.blocking_key_value_get_bytes(_ID_KEY, _ID_TIMEOUT_MS))
+        store.key_value_set_bytes(_ID_KEY, own + _bootstrap.create_id())
+    entry = store.blocking_key_value_get_bytes(_ID_KEY, _ID_TIMEOUT_MS)
+    first, job = entry[: len(own)], _bootstrap.without_secret(entry[len(own) :])
+    if _identity.NONE not in (own, first) and (conflict := _identity.conflict(own, first)):
+        raise _errors.BootFailed(f"process {process}: JAX's coordinator is in use by {conflict}")
 
     def join(index: int) -> None:
         at = ctypes.addressof(comms) + index * ctypes.sizeof(ctypes.c_void_p)
