@@ -21,6 +21,8 @@
 #define IDLE_MS 1000 /* no proxy's idle timeout is shorter */
 #define PACED_US 750 /* round trip from which the bulk channel is paced */
 
+_Static_assert(HKI_FRAME_HEAD <= HKI_SEAL_HEADER, "or large payloads are copied once more");
+
 /* Callbacks nest when one writes to its link. */
 static void begin_callback(hki_link *l)
 {
@@ -328,14 +330,11 @@ static bool write_notes(hki_link *l, bool *moved)
 static ssize_t write_some(hki_link *l, const hki_parcel *c, size_t most)
 {
     const uint8_t *head = l->queue + l->q_first * (HKI_FRAME_HEAD + l->queue_room);
-    /* A head alone in its record lets the payload be opened where it belongs. */
-    if (l->seal && l->sent < HKI_FRAME_HEAD && c->bytes > HKI_SHARED_BYTES)
-        return put(l, head + l->sent, hki_min(most, HKI_FRAME_HEAD - l->sent), NULL, 0);
-    if (!c->lent) return put(l, head + l->sent, most, NULL, 0);
-    const uint8_t *lent = c->lent;
-    if (l->sent >= HKI_FRAME_HEAD) return put(l, lent + (l->sent - HKI_FRAME_HEAD), most, NULL, 0);
+    if (!c->lent && !l->seal) return put(l, head + l->sent, most, NULL, 0);
+    const uint8_t *data = c->lent ? c->lent : head + HKI_FRAME_HEAD;
+    if (l->sent >= HKI_FRAME_HEAD) return put(l, data + (l->sent - HKI_FRAME_HEAD), most, NULL, 0);
     const size_t rest = HKI_FRAME_HEAD - l->sent;
-    return put(l, head + l->sent, hki_min(rest, most), lent, most > rest ? most - rest : 0);
+    return put(l, head + l->sent, hki_min(rest, most), data, most > rest ? most - rest : 0);
 }
 
 /* Copies the oldest messages next to each other, as many as fit: that costs less than a write for

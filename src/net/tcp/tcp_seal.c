@@ -9,7 +9,8 @@
 /* A record: the bytes of its text, which are proven but not hidden; the sealed text; its tag. */
 #define LENGTH 4
 #define TEXT 131072
-#define AHEAD 4096 /* bytes that are read before the length of a record is known */
+#define AHEAD 20480 /* bytes that are read before the length of a record is known */
+#define LARGE 16384 /* bytes of text whose copy costs more than another record */
 
 /* Replaces the key by one that is derived from it, and is used for this cipher only. */
 static void next_key(const hki_seal *s, hki_seal_direction *d)
@@ -26,8 +27,7 @@ static void next_nonce(const hki_seal *s, hki_seal_direction *d, uint8_t nonce[H
     hki_noise_count(d->records++, nonce);
 }
 
-/* LeakSanitizer, if the program has it, would miss the pointers to the contexts in mapped memory.
- */
+/* The program's LeakSanitizer would miss the pointers to the contexts in mapped memory. */
 extern void add_leak_roots(const void *, size_t) __asm__("__lsan_register_root_region")
     __attribute__((weak));
 extern void remove_leak_roots(const void *, size_t) __asm__("__lsan_unregister_root_region")
@@ -86,28 +86,39 @@ bool hki_seal_flush(hki_seal *s, int fd)
     return true;
 }
 
+static bool append_record(hki_seal *s, const void *a, size_t an, const void *b, size_t bn)
+{
+    hki_seal_direction *d = &s->out;
+    const struct iovec text[2] = {{(void *)a, an}, {(void *)b, bn}};
+    uint8_t nonce[HKI_NONCE], *record = d->buffer + d->to;
+    hki_put32(record, (uint32_t)(an + bn));
+    next_nonce(s, d, nonce);
+    if (!hki_aead_encrypt(d->aead, nonce, (struct iovec){record, LENGTH}, text, record + LENGTH))
+        return false;
+    d->to += LENGTH + an + bn + HKI_TAG;
+    return true;
+}
+
 ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const void *b, size_t bn)
 {
     hki_seal_direction *d = &s->out;
-    uint8_t nonce[HKI_NONCE];
-    const size_t first = hki_min(an, s->max_text_bytes), n = hki_min(an + bn, s->max_text_bytes);
     if (!hki_seal_flush(s, fd)) {
         const ssize_t r = hki_sock_write(fd, d->buffer + d->from, d->to - d->from);
         if (r > 0) d->from += (size_t)r;
         return r < 0 ? r : 0;
     }
-    if (!n) return 0;
-    const struct iovec text[2] = {{(void *)a, first}, {(void *)b, n - first}};
-    hki_put32(d->buffer, (uint32_t)n);
-    next_nonce(s, d, nonce);
-    if (!hki_aead_encrypt(d->aead, nonce, (struct iovec){d->buffer, LENGTH}, text,
-                          d->buffer + LENGTH))
-        return -EIO;
-    d->from = 0;
-    d->to = LENGTH + n + HKI_TAG;
+    if (!an && !bn) return 0;
+    /* A header in a record of its own lets the peer decrypt the payload into its destination. */
+    const size_t header = an <= HKI_SEAL_HEADER && bn > LARGE ? an : 0;
+    const size_t first = hki_min(an - header, s->max_text_bytes);
+    const size_t second = hki_min(bn, s->max_text_bytes - first);
+    d->from = d->to = 0;
+    if (header && !append_record(s, a, header, NULL, 0)) return -EIO;
+    if (!append_record(s, a, first, b, second)) return -EIO;
     const ssize_t r = hki_sock_write(fd, d->buffer, d->to); /* what remains is sent later */
     d->from = r < 0 ? d->to : (size_t)r;
-    return r < 0 ? r : (ssize_t)n; /* after an error, a reopened link sends these bytes */
+    /* After an error, a reopened link sends these bytes. */
+    return r < 0 ? r : (ssize_t)(header + first + second);
 }
 
 /* The bytes of the next record. 0: its length has not come; SIZE_MAX: it is none. */
@@ -143,7 +154,7 @@ static ssize_t receive(hki_seal *s, int fd)
             d->to -= d->from;
             d->from = 0;
         }
-        const size_t most = hki_max(record + LENGTH, AHEAD);
+        const size_t most = hki_max(record + LENGTH, hki_min(AHEAD, s->max_text_bytes));
         const ssize_t n = hki_sock_read(fd, d->buffer + d->to, most - d->to);
         if (n <= 0) return n;
         d->to += (size_t)n;

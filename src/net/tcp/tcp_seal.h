@@ -16,8 +16,9 @@
 #define HKI_SMALL_RECORD 4096 /* bytes of plaintext */
 /* AES should not encrypt petabytes under one key (RFC 7253, section 5). */
 #define HKI_RECORDS_PER_KEY (UINT64_C(1) << 21)
-/* A record, and the length of the next one. */
-#define HKI_SEAL_BUFFER(text_bytes) (4 + (size_t)(text_bytes) + HKI_TAG + 4)
+#define HKI_SEAL_HEADER 64 /* the most bytes that precede a payload in a record of their own */
+/* A header's record and a full one. */
+#define HKI_SEAL_BUFFER(text_bytes) (HKI_SEAL_HEADER + (size_t)(text_bytes) + 2 * (4 + HKI_TAG))
 
 /* The fields belong to tcp_seal.c. */
 typedef struct hki_seal_direction {

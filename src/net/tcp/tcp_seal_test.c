@@ -76,7 +76,8 @@ static void all_ciphers(void (*run)(hki_cipher))
 
 static void carry_all(hki_cipher of)
 {
-    static const size_t sizes[] = {1, 8, 64, 65, 4095, 4097, 131071, 131072, 131073, MOST};
+    static const size_t sizes[] = {1,     8,      64,     65,     4097,   16448,  16449,
+                                   20481, 131071, 131072, 131073, 131136, 131137, MOST};
     ends e = open_ends(of);
     for (size_t k = 0; k < HKI_COUNT(sizes); k++) {
         carry(&e, sizes[k], MOST);
