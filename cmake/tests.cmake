@@ -148,6 +148,7 @@ target_sources(corpus_test PRIVATE ${FUZZ_SOURCES})
 target_compile_definitions(corpus_test PRIVATE "FUZZ_TARGETS=${FUZZ_TARGETS}")
 target_link_libraries(corpus_test PRIVATE fuzzed_tools)
 target_link_libraries(rates_test PRIVATE fuzzed_tools)
+target_link_libraries(doctor_security_test PRIVATE fuzzed_tools)
 
 # What `make tsan` builds. A name in THREAD_TESTS without a test is an error here.
 add_custom_target(thread_tests)
@@ -319,6 +320,7 @@ if(NOT HOCKET_SANITIZE)
   hocket_script_test(packaging/run_consumers ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
   hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
   hocket_pytest(run_install tests/packaging/test_install.py CONFIGURATIONS full)
+  hocket_pytest(run_conda tests/packaging/test_conda.py CONFIGURATIONS full)
   hocket_pytest_tiers(run_ci FILES tests/packaging/test_ci.py SHARDS 1)
 endif()
 

@@ -35,6 +35,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     doctor_checklist(&job, &list);
     for (const checklist_item *item = list.items; item < list.items + list.n; item++)
         if (!*item->measured || (item->verdict == CHECKLIST_PROBLEM && !*item->remedy)) abort();
-    if (list.n != 16) abort();
+    if (list.n != 17) abort();
     return 0;
 }

@@ -276,11 +276,9 @@ static bool admit(hki_rendezvous *rdzv, hki_pending *p, size_t bytes, char *fata
 }
 
 /* Says once who cannot prove that it knows the secret: the user may have forgotten to copy it. */
-static void object(hki_rendezvous *rdzv, const connection *c)
+static void object(hki_rendezvous *rdzv, const connection *c, const char *there)
 {
-    char here[64], there[64];
     if (!c->stream.objection) return;
-    hki_tcp_ends(c->stream.fd, here, there);
     snprintf(rdzv->turned_away, sizeof rdzv->turned_away, "a process at %s: %s", there,
              c->stream.objection);
     if (!rdzv->objected)
@@ -313,8 +311,10 @@ static hki_reading open_stream(hki_rendezvous *rdzv, hki_pending *p)
     connection *c = connection_of(p);
     if (c->other_user) return hki_poll_fd(p->fd, false, 0) ? HKI_READ_GONE : HKI_READ_MORE;
     if (c->is_open) return HKI_READ_ALL;
+    char here[64], there[64];
+    hki_tcp_ends(p->fd, here, there); /* a refused peer may reset the connection at once */
     const hki_reading r = hki_stream_accept(&c->stream, p, rdzv->address.proof, rdzv->turned_away);
-    if (r == HKI_READ_GONE) object(rdzv, c);
+    if (r == HKI_READ_GONE) object(rdzv, c, there);
     c->is_open = r == HKI_READ_ALL;
     c->has_head = c->is_open && !c->stream.seal;
     if (c->has_head) memcpy(c->head, p->first, HEAD);

@@ -85,7 +85,7 @@ HK_API hk_tool_bootstrap *hk_tool_bootstrap_open(hk_tool_process *self,
     self->rank = b->launch.rank;
     self->ranks = b->launch.ranks;
     self->rdma = ok && !strcmp(hki_transport_name(b->settings.transport), "ib");
-    self->encrypts = b->settings.security == HKI_PRIVATE;
+    snprintf(self->security, sizeof self->security, "%s", hki_security_name(b->settings.security));
     self->init_timeout_us = b->settings.init_timeout_us;
     if (ok && (self->ranks == 1 || connect_root(b, listening, error))) return b;
     hki_close(listening[0]);
@@ -192,6 +192,12 @@ uint32_t hk_tool_threads(const hk_comm *comm, uint32_t *cpus)
     const hki_peer *self = comm->routes.peers[comm->routes.shape.rank];
     *cpus = self->cpus;
     return comm->tasks.cache.split_bytes[0] ? self->threads.count : 1;
+}
+
+const char *hk_tool_cipher(const hk_comm *comm)
+{
+    const hki_job *job = comm->peer_block->job;
+    return job && job->cipher ? hki_cipher_name(job->cipher) : NULL;
 }
 
 void hk_tool_failed_dial(hk_comm *comm, char text[HK_TOOL_DIAL_BYTES])

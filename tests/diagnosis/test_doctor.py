@@ -28,7 +28,7 @@ from isolation import block, block_reverse_connections, hosts, isolated, need, s
 
 CHECKS = (
     "versions cpu_quota cpu_binding numa open_files shared_memory locked_memory reachability "
-    "bandwidth network rdma placement cpu_load cpu_limit slow_start sites"
+    "security bandwidth network rdma placement cpu_load cpu_limit slow_start sites"
 ).split()
 PORT = 29500  # only on emulated hosts
 
@@ -166,6 +166,7 @@ def test_healthy_on_two_hosts(rounds: int) -> None:
     for _ in range(rounds):
         on_hosts([0, 1, 0, 1]).expect().says(
             reachability="^ok 4 ranks on 2 hosts",
+            security="^ok HOCKET_SECURITY=default: .* encrypted with (AES|ChaCha)",
             bandwidth="^skipped eth0 of .* achieves .*bit/s.*give --link-rate",
             network=r"^ok .*10.77.0.0/24 \(eth0\).*10.88.0.0/24 \(eth1\)",
             placement="^ok 2 ranks on each of 2 hosts, interleaved",
@@ -482,6 +483,26 @@ def test_different_mtu() -> None:
     on_hosts([0, 1], "export HOCKET_INIT_TIMEOUT=1").expect(reachability="host0.*host1.*MTU")
 
 
+# ---- Security
+
+
+@pytest.mark.full(after=1)
+@pytest.mark.parametrize(
+    ("prepare", "expected"),
+    [
+        ("HOME=$HOME/1", r"a process at 10.77.0.2: it lacks.* \| copy .*HOCKET_SECURITY=off"),
+        ("HOCKET_SECURITY=off", r"HOCKET_SECURITY differs.* \| set the same HOCKET_SECURITY"),
+    ],
+    ids=["secret", "level"],
+)
+@isolated
+def test_a_refused_rank(prepare: str, expected: str, tmp_path: Path) -> None:
+    hosts(2)
+    (tmp_path / "1").mkdir()
+    os.environ.update(HOME=str(tmp_path), HOCKET_INIT_TIMEOUT="1")
+    on_hosts([0, 1], [":", f"export {prepare}"]).expect(security=expected)
+
+
 # ---- Rates
 
 
@@ -623,7 +644,7 @@ def test_unused_rdma_port() -> None:
     """Mock: libibverbs."""
     hosts(2)
     verbs = mock_verbs()
-    on_hosts([0, 1], verbs).expect(rdma=r"400 Gbit/s \(mock1:1\).*HOCKET_TRANSPORT=ib")
+    on_hosts([0, 1], verbs).expect(rdma=r"400 Gbit/s \(mock1:1\).*TRANSPORT=ib.*up encryption")
     on_hosts([0, 1], [verbs, ":"]).expect().says(rdma="^ok rank 1 .* has no active RDMA")
 
 

@@ -97,6 +97,9 @@ typedef struct doctor_job {
     const hk_tool_network *fastest; /* of these; NULL: none connects all hosts */
     uint32_t fastest_mb_per_s;
     doctor_thread_load busiest; /* without threads: not measured */
+    const char *cipher;         /* NULL: none */
+    /* What that rank sends in its best measurement with and without the cipher; 0: not compared */
+    uint32_t encrypted_mb_per_s, plaintext_mb_per_s;
 } doctor_job;
 
 /* ---- doctor_facts.c */
@@ -132,6 +135,8 @@ bool doctor_barrier(doctor_job *);
 void doctor_measure_load(doctor_job *, doctor_facts *); /* in doctor_load.c */
 void doctor_measure_threads(doctor_job *, hk_comm *);   /* in doctor_threads.c */
 void doctor_probe(doctor_job *);
+/* Returns what the busiest rank sends in large all_reduces, or 0. In doctor_threads.c. */
+uint32_t doctor_measure_busiest(doctor_job *, hk_comm *);
 
 /* ---- doctor_uplinks.c. All ranks call these */
 /* Takes the communicator's sites, unless the job has some. Returns whether both have sites. */
@@ -156,10 +161,16 @@ void doctor_check_placement(const doctor_job *, checklist *);
 void doctor_check_cpu_limit(const doctor_job *, checklist *);
 void doctor_check_slow_start(const doctor_job *, checklist *);
 void doctor_check_sites(const doctor_job *, checklist *);
+void doctor_check_security(const doctor_job *, checklist *);
 /* Appends all items. Those whose input is missing are skipped. */
 void doctor_checklist(const doctor_job *, checklist *);
 /* Returns whether `bandwidth` has a problem that no measurement can change. */
 bool doctor_nominal_rates_differ(const doctor_job *);
+/* Returns whether the cipher may limit the job, so that a comparison without it is worthwhile. */
+bool doctor_suspects_encryption(const doctor_job *);
+bool doctor_encryption_limits(const doctor_job *);
+/* Returns the remedy if bootstrap failed for a secret, a security level or libcrypto, or NULL. */
+const char *doctor_security_remedy(const doctor_job *);
 /* Returns a rank whose version differs from rank 0's, or 0. */
 uint32_t doctor_other_version(const doctor_job *);
 /* Returns whether bootstrap failed because it refused a rank of another release. */

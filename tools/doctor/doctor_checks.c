@@ -98,6 +98,7 @@ static void report_bootstrap(const doctor_job *job, const char *name, checklist 
                  "lost: check that all interfaces and switches have the same MTU";
     if (!job->bootstrap)
         remedy = "correct this setting or address: docs/reference/launchers.md#bootstrap";
+    if (doctor_security_remedy(job)) remedy = doctor_security_remedy(job);
     if (doctor_version_refused(job)) remedy = same_release;
     checklist_item *item = checklist_add(
         list, name, CHECKLIST_PROBLEM, "bootstrap failed at %s%s%s", job->error,
@@ -119,6 +120,7 @@ void doctor_checklist(const doctor_job *job, checklist *list)
         {"shared_memory", doctor_check_shared_memory},
         {"locked_memory", doctor_check_locked_memory},
         {"reachability", doctor_check_reachability},
+        {"security", doctor_check_security},
         {"bandwidth", doctor_check_bandwidth},
         {"network", doctor_check_network},
         {"rdma", doctor_check_rdma},
@@ -128,7 +130,9 @@ void doctor_checklist(const doctor_job *job, checklist *list)
         {"slow_start", doctor_check_slow_start},
         {"sites", doctor_check_sites},
     };
-    const char *failed = doctor_version_refused(job) ? "versions" : "reachability";
+    const char *failed = doctor_version_refused(job)   ? "versions"
+                         : doctor_security_remedy(job) ? "security"
+                                                       : "reachability";
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
         if (*job->error && !strcmp(checks[i].name, failed))
             report_bootstrap(job, failed, list);

@@ -129,8 +129,8 @@ static doctor_text link_text(const doctor_job *job, const doctor_host *host)
 
 static const char slow_link[] = "check the path for a slower hop, such as a rack's uplink "
                                 "(HOCKET_SITE), for other traffic, packet loss "
-                                "(`ip -s link`), shaping (`tc qdisc`, HOCKET_PACE) and encryption "
-                                "(HOCKET_SECURITY). If the rate is what it should be, compress: "
+                                "(`ip -s link`) and shaping (`tc qdisc`, HOCKET_PACE). "
+                                "If the rate is what it should be, compress: "
                                 "docs/guides/slow-networks.md";
 
 /* Links are probed within each site. A host that is alone there has the rate of another. */
@@ -216,10 +216,12 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
         doctor_rate_text(worst->mb_per_s).s, 100 * worst->mb_per_s / nominal,
         doctor_rate_text(nominal).s,
         cpu_bound && worst->ranks > 1 ? ", with one of its ranks" : "");
-    if (low)
+    if (low && doctor_encryption_limits(job))
+        checklist_remedy(item, "encryption limits it: see the check `security`");
+    else if (low)
         checklist_remedy(item, "%s%s",
                          cpu_bound ? "one rank's CPU may be the limit: start more ranks per host, "
-                                     "or use RDMA. Otherwise "
+                                     "or use RDMA, which is not encrypted. Otherwise "
                                    : "",
                          slow_link);
 }
@@ -389,16 +391,19 @@ void doctor_check_rdma(const doctor_job *job, checklist *list)
                       doctor_rank_text(job, rank).s);
         return;
     }
-    const bool encrypts = job->facts->process.encrypts;
-    const bool faster = !encrypts && port->mb_per_s >= FASTER * tcp;
+    const bool is_private = !strcmp(job->self.security, "private");
+    const bool faster = !is_private && port->mb_per_s >= FASTER * tcp;
     checklist_item *item = checklist_add(
         list, "rdma", faster ? CHECKLIST_PROBLEM : CHECKLIST_OK,
         "every host has an unused RDMA port of at least %s (%s)%s; TCP achieves up to %s",
-        doctor_rate_text(port->mb_per_s).s, port->name, encrypts ? ", which cannot encrypt" : "",
+        doctor_rate_text(port->mb_per_s).s, port->name, is_private ? ", which cannot encrypt" : "",
         doctor_rate_text(tcp).s);
     if (faster)
-        checklist_remedy(item, "set HOCKET_TRANSPORT=ib and `ulimit -l unlimited` on all ranks, "
-                               "and compare with `hocket perf all_reduce`");
+        checklist_remedy(
+            item,
+            "set HOCKET_TRANSPORT=ib and `ulimit -l unlimited` on all ranks, "
+            "and compare with `hocket perf all_reduce`%s",
+            job->cipher ? ". RDMA gives up encryption, so use it only on a trusted network" : "");
 }
 
 /* ---- Threads */

@@ -74,6 +74,7 @@ static hk_comm *create(doctor_job *job, bool measure, doctor_result *own)
         note_error(own, hk_last_error(NULL), begin_ns);
     if (comm && measure) hk_tool_links_measure(comm, true);
     if (comm) hk_tool_routes_read(comm, &own->routes);
+    if (comm && !job->cipher) job->cipher = hk_tool_cipher(comm);
     return comm;
 }
 
@@ -305,10 +306,32 @@ static void confirm_problems(doctor_job *job, const char *user_filter)
     }
 }
 
+static void measure_level(doctor_job *job, const char *security, uint32_t *best)
+{
+    doctor_result own = {0}, *all = tool_alloc(job->self.ranks * sizeof own);
+    setenv("HOCKET_SECURITY", security, 1);
+    hk_comm *comm = create(job, true, &own);
+    const uint32_t rate = agree(job, &own, all) ? doctor_measure_busiest(job, comm) : 0;
+    if (rate > *best) *best = rate;
+    destroy(comm, rate);
+    free(all);
+}
+
+/* Load on the hosts can lower either rate, so a difference must survive a second encrypted run. */
+static void compare_with_plaintext(doctor_job *job)
+{
+    if (*job->error || !doctor_suspects_encryption(job)) return;
+    job->encrypted_mb_per_s = job->busiest.mb_per_s;
+    measure_level(job, "secret", &job->plaintext_mb_per_s);
+    if (doctor_encryption_limits(job))
+        measure_level(job, job->self.security, &job->encrypted_mb_per_s);
+}
+
 void doctor_probe(doctor_job *job)
 {
     /* Once the library has threads, setenv may only replace values. Empty ones count as unset. */
     setenv("HOCKET_SOCKET_IFNAME", "", 0);
+    setenv("HOCKET_SECURITY", "", 0);
     setenv("HOCKET_LOSSLESS", "off", 1); /* only full packets show a wrong MTU */
     const char *user_filter = tool_getenv("HOCKET_SOCKET_IFNAME");
     job->cpu_wait_percent = 99;
@@ -321,4 +344,6 @@ void doctor_probe(doctor_job *job)
     if (!doctor_slowest_mb_per_s(job)) return;
     measure_other_networks(job);
     confirm_problems(job, user_filter ? user_filter : "");
+    setenv("HOCKET_SOCKET_IFNAME", user_filter ? user_filter : "", 1);
+    compare_with_plaintext(job);
 }

@@ -57,6 +57,25 @@ static doctor_thread_load measure(hk_comm *comm, void *data)
     return load;
 }
 
+/* Returns the load of each rank, which the caller frees. It is zero if a rank is lost. */
+static doctor_thread_load *measure_all(doctor_job *job, hk_comm *comm)
+{
+    void *data = tool_alloc(BYTES);
+    doctor_thread_load own = measure(comm, data), *all = tool_alloc(job->self.ranks * sizeof own);
+    if (!doctor_all_gather(job, &own, all, sizeof own))
+        memset(all, 0, job->self.ranks * sizeof own);
+    free(data);
+    return all;
+}
+
+uint32_t doctor_measure_busiest(doctor_job *job, hk_comm *comm)
+{
+    doctor_thread_load *all = measure_all(job, comm);
+    const uint32_t rate = all[job->busiest.rank].mb_per_s;
+    free(all);
+    return rate;
+}
+
 void doctor_measure_threads(doctor_job *job, hk_comm *comm)
 {
     if (doctor_slowest_mb_per_s(job) < SLOW_MB_PER_S ||
@@ -64,13 +83,10 @@ void doctor_measure_threads(doctor_job *job, hk_comm *comm)
         return;
     for (uint32_t s = 0; s < job->nsites; s++)
         if (job->sites[s].mb_per_s < SLOW_MB_PER_S) return;
-    void *data = tool_alloc(BYTES);
-    doctor_thread_load own = measure(comm, data), *all = tool_alloc(job->self.ranks * sizeof own);
-    const bool is_gathered = doctor_all_gather(job, &own, all, sizeof own);
-    for (uint32_t r = 0; is_gathered && r < job->self.ranks; r++) {
+    doctor_thread_load *all = measure_all(job, comm);
+    for (uint32_t r = 0; r < job->self.ranks; r++) {
         all[r].rank = r;
         if (all[r].busy_percent > job->busiest.busy_percent) job->busiest = all[r];
     }
     free(all);
-    free(data);
 }

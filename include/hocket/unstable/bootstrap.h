@@ -18,7 +18,7 @@ typedef struct hk_tool_process {
     uint32_t rank, ranks;
     uint32_t protocol;      /* version of the wire protocol */
     uint32_t rdma;          /* HOCKET_TRANSPORT selects RDMA */
-    uint32_t encrypts;      /* HOCKET_SECURITY=private */
+    char security[8];       /* HOCKET_SECURITY */
     uint64_t host, machine; /* keys of the host, which HOCKET_HOST_KEY overrides, and the machine */
     uint64_t init_timeout_us;
     uint64_t segment_bytes; /* the most shared memory that it can export */
@@ -74,6 +74,8 @@ typedef struct hk_tool_routes {
 } hk_tool_routes;
 /* Returns the threads of a large call without a codec, and sets the rank's share of the CPUs. */
 uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);
+/* Returns the name of the cipher of its TCP connections, or NULL if they are not encrypted. */
+const char *hk_tool_cipher(const hk_comm *);
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 /* Learns the rates of the links now, instead of after the first large collective. All ranks call it
  * between the same collectives. With `again`, which must precede all collectives, it probes even if
