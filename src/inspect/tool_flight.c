@@ -92,10 +92,10 @@ static void take_reply(const hk_flight_peer *asked, const void *bytes, size_t le
     visitor->visit(&peer, f, visitor->arg);
 }
 
-HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
-                                 hk_tool_flight_peer_fn *visit, void *arg)
+HK_API int hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
+                                hk_tool_flight_peer_fn *visit, void *arg)
 {
-    hki_query_peers(path, 0, calls, timeout_us, take_reply, &(peer_visitor){visit, arg});
+    return hki_query_peers(path, 0, calls, timeout_us, take_reply, &(peer_visitor){visit, arg});
 }
 
 HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }

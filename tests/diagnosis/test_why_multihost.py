@@ -98,6 +98,14 @@ def test_a_cycle_without_libcrypto():
         assert job.await_cause("wait_cycle", [0, 1])["partial"] is None
 
 
+def test_why_says_that_it_lacks_libcrypto(monkeypatch):
+    with Job("late", victim=1, hosts=[4, 5]) as job:
+        job.await_output()
+        monkeypatch.setenv("HOCKET_LIBCRYPTO", "off")
+        for command in ["why"], ["top", "--once"]:
+            assert "cannot ask other hosts without libcrypto" in job.hocket(*command)
+
+
 def test_a_partition():
     if not shutil.which("iptables-restore"):
         pytest.skip("needs iptables")

@@ -139,6 +139,7 @@ static void print_tables(const top_snapshot *s, int rows, int columns, FILE *to)
         char title[2 * HK_TOOL_TEXT];
         print_wrapped(view_title(c->job, title), columns, to);
         if (c->kind != CAUSE_NONE) print_wrapped(c->sentence, columns, to);
+        if (c->job->lacks_libcrypto) print_wrapped(c->partial, columns, to);
         if (c->kind == CAUSE_NETWORK) print_wrapped(c->advice, columns, to);
         view_ranks(c, &table, to);
     }

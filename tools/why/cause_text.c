@@ -484,9 +484,12 @@ static void note_gaps(cause *c)
         omitted |= r->record && r->record->header.omitted_comms;
     }
     if (records < job->size)
-        cause_say(c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
-                  job->running ? "the others have not started, do not answer, or have exited"
-                               : "the others ran on other hosts, never joined, or exited cleanly");
+        cause_say(
+            c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
+            job->lacks_libcrypto ? "this command cannot ask other hosts without libcrypto: install "
+                                   "OpenSSL, or set HOCKET_LIBCRYPTO to the ranks' copy"
+            : job->running       ? "the others have not started, do not answer, or have exited"
+                           : "the others ran on other hosts, never joined, or exited cleanly");
     if (any) {
         cause_say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
         cause_say_ranks(c->partial, job, truncated, false);
@@ -496,7 +499,7 @@ static void note_gaps(cause *c)
                   HK_FLIGHT_COMMS);
     /* A verdict has its evidence, and the advice for a start-up points to the other hosts. */
     const bool lacks_verdict = c->kind == CAUSE_NONE && c->finding != FOUND_STARTING;
-    c->is_partial = any || omitted || (*c->partial && lacks_verdict);
+    c->is_partial = any || omitted || (*c->partial && (lacks_verdict || job->lacks_libcrypto));
     free(truncated);
 }
 

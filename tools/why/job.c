@@ -123,7 +123,8 @@ static bool has_heard_of_all(const flight_job *job)
 static void query_through(flight_job *job, size_t i, uint32_t calls, uint64_t timeout_us)
 {
     job_query query = {job, tool_now_ns()};
-    hk_tool_flight_query(job->ranks[i].path, calls, timeout_us, take_reply, &query);
+    job->lacks_libcrypto |= !hk_tool_flight_query(job->ranks[i].path, calls, timeout_us, take_reply,
+                                                  &query);
 }
 
 /* Without a communicator of the whole job, each rank knows other peers. */

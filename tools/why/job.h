@@ -31,8 +31,9 @@ typedef struct flight_job {
     const hk_flight_header *header; /* of its lowest rank with a file */
     uint64_t updated_unix_ns;       /* its last recorded activity */
     bool running;
-    bool has_processes; /* it is running, or some rank has outlived its communicators */
-    bool is_helper;     /* each rank is the child of another job's rank, as under async_save */
+    bool has_processes;   /* it is running, or some rank has outlived its communicators */
+    bool is_helper;       /* each rank is the child of another job's rank, as under async_save */
+    bool lacks_libcrypto; /* in this process, so other hosts could not be asked */
 } flight_job;
 
 typedef struct flight_jobs {

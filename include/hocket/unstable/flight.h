@@ -54,9 +54,10 @@ HK_API int hk_tool_flight_scan(const char *folder, hk_tool_flight_file_fn *, voi
  * state tells why: its host accepted the connection (stopped), refused it (dead), or was silent. */
 typedef void hk_tool_flight_peer_fn(const hk_flight_peer *, hk_flight *, void *arg);
 /* Asks the remote peers of the running process that writes `path` for their records, with at most
- * `calls` calls each. Only that process's user can. Returns within the timeout. */
-HK_API void hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
-                                 hk_tool_flight_peer_fn *, void *arg);
+ * `calls` calls each. Only that process's user can. Returns within the timeout: 0 if the job
+ * authenticates and this process has no libcrypto, else 1. */
+HK_API int hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
+                                hk_tool_flight_peer_fn *, void *arg);
 
 /* Tells the recorder that this process is exiting. For a runtime that destroys its communicators
  * before it calls exit(): the exit code then still decides whether the record stays. */

@@ -44,7 +44,7 @@ void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *);
 typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
 /* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. `token` selects
  * one peer, or all if it is 0. */
-void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
+bool hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
                      hki_query_reply_fn *, void *arg);
 
 #endif

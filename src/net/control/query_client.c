@@ -208,13 +208,17 @@ static void read_peer_files(query_client *c, const char *record_path)
     hki_record_file_list(folder, pattern, read_peer_file, c);
 }
 
-void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
+bool hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
                      hki_query_reply_fn *on_reply, void *arg)
 {
     const uint64_t deadline_us = hki_now_us() + timeout_us;
     query_client c = {.token = token, .calls = calls, .report = on_reply, .arg = arg};
     read_peer_files(&c, record_path);
-    if (!c.n) return hki_free(c.queries);
+    if (!c.n) {
+        hki_free(c.queries);
+        return true;
+    }
+    const bool can_ask = !c.queries->header.key_name || hki_crypto_load();
     if (!token) hki_allow_descriptors();
     c.epoll = hki_epoll();
     c.pending = c.n;
@@ -239,4 +243,5 @@ void hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, ui
     }
     hki_close(c.epoll);
     hki_free(c.queries);
+    return can_ask;
 }
