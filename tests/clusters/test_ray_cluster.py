@@ -11,6 +11,7 @@ import pytest
 import ray_cluster
 from nodes import Nodes
 from ray_cluster import ROOT
+from secret_rank import PAYLOAD
 
 PAGE = (ROOT / "docs/guides/ray.md").read_text()
 TRAINING = "python -m ray_training"
@@ -34,6 +35,20 @@ def nodes(build: Path) -> Iterator[Nodes]:
 def check(nodes: Nodes, command: str, expected: str) -> None:
     result = nodes.run(0, "bash", "-c", command, timeout=600)
     assert result.returncode == 0 and expected in result.stdout, result.stdout[-8000:]
+
+
+def test_a_group_on_one_node_needs_nothing(nodes: Nodes) -> None:
+    check(nodes, "python -m ray_secret one_node", "passed")
+
+
+@pytest.mark.full(after=1)
+@pytest.mark.parametrize("level", ["default", "secret"])
+@pytest.mark.parametrize("api", ["collective", "train"])
+def test_a_stranger_is_refused_and_sees_no_payload(nodes: Nodes, api: str, level: str) -> None:
+    """The level `secret` shows that the capture can see the payload."""
+    packets = nodes.watch_for(PAYLOAD)
+    check(nodes, f"python -m ray_secret {api} {level}", "passed")
+    assert [count > 0 for count in packets()] == [level == "secret"] * 2
 
 
 @pytest.mark.sampled(1, group="ray")

@@ -21,6 +21,7 @@ FROM_LOGIN_NODE = "--mca ras_base_launch_orted_on_hn 1"
 FROM_LOGIN_NODE_5 = "--prtemca ras_base_launch_orted_on_hn 1"
 MPI_PROGRAM = "./rank.openmpi init mpi_sum sum finalize"
 ONE_LIBPMIX = "[ $(hostname) = host0 ] || export HOCKET_LIBPMIX=off;"
+OWN_HOME = "HOME=/run"  # so only a secret from the launcher can be common to the nodes
 # These fail if hocket uses the task's PMIx session.
 MPIRUN_SCRIPTS = {
     "MPI is loaded later": "./rank sum load_mpi",
@@ -64,7 +65,7 @@ def test_recipe_of_the_manual(slurm: Slurm) -> None:
 def test_two_communicators_and_two_programs(slurm: Slurm, plugin: str) -> None:
     result = srun(slurm, plugin, "sh", "-c", "./rank sum sum && ./rank sum exit")
     check_success(result, programs=2)
-    assert ("no secret" in result.stdout) == (plugin != "pmi2"), result.stdout
+    assert "WARN" not in result.stdout, result.stdout
 
 
 @each_plugin
@@ -145,13 +146,11 @@ def test_mpirun_without_rank_0(slurm: Slurm) -> None:
     ids=["first node", "ssh", "secret", "port range", "unknown node names"],
 )
 def test_mpirun_needs_pmix(slurm: Slurm, variables: str, options: str) -> None:
-    result = mpirun(slurm, f"{variables} ./rank sum sum", options)
-    check_success(result)
-    assert "no secret" not in result.stdout, result.stdout
+    check_success(mpirun(slurm, f"{OWN_HOME} {variables} ./rank sum sum", options))
 
 
 def test_secret_from_pmix(slurm: Slurm) -> None:
-    script = "export HOCKET_SECURITY=secret; ./rank sum sum && ./rank sum exit"
+    script = f"export {OWN_HOME} HOCKET_SECURITY=secret; ./rank sum sum && ./rank sum exit"
     check_success(srun(slurm, "pmix", "sh", "-c", script), programs=2)
 
 

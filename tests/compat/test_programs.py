@@ -93,7 +93,9 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
 
 
 @pytest.mark.parametrize("new_rank", [0, 1])
-@pytest.mark.parametrize("security", ["default", "secret", "old lacks libsodium", "new lacks OpenSSL"])
+@pytest.mark.parametrize(
+    "security", ["default", "secret", "old lacks libsodium", "new lacks OpenSSL"]
+)
 def test_mixed_job_is_refused_over_tcp(
     old: Release, new: Release, new_rank: int, security: str
 ) -> None:

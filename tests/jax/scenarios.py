@@ -50,6 +50,14 @@ def total(width=1):
     say(run.route, round(run()))
 
 
+def exchange(text):
+    mesh = Mesh(np.array(jax.devices()), ("x",))
+    rows = np.frombuffer(text.encode() * 400, np.uint8).reshape(mesh.size, -1)
+    x = jax.make_array_from_callback(rows.shape, NamedSharding(mesh, P("x")), rows.__getitem__)
+    gathered = jax.jit(lambda x: x, out_shardings=NamedSharding(mesh, P()))(x)
+    say("right" if np.array_equal(gathered.addressable_data(0), rows) else "wrong")
+
+
 def route():
     say(compiled(psum).route, "compiled")
 

@@ -58,7 +58,7 @@ def on_two_hosts(tmp_path_factory):
                 {start} --node $1 -- "${{@:2}}"; }}
             host 1 "$@" & host 0 "$@" && wait $!"""
         inside = [sys.executable, testbed.__file__, "run", 2, "bash", "-c", script, "bash"]
-        return launch([*inside, *command], 0, devices, **variables)
+        return launch([*inside, *command], 0, devices, HOME=names.parent, **variables)
 
     return run
 

@@ -62,7 +62,8 @@ ended "off ignores the files" 0 0
 quiet 0
 by_ids() {
     for n in 0 1; do
-        rank ip netns exec host$n env HOME="$work/home$n" HOCKET_INIT_TIMEOUT=2 by_id $n 2 "$work/$1"
+        rank ip netns exec host$n env HOME="$work/home$n" HOCKET_INIT_TIMEOUT=2 \
+            by_id $n 2 "$work/$1"
     done
 }
 by_ids generated.id
@@ -143,7 +144,7 @@ chown 65534 "$work/file"
 bad "a file of another user" "belongs to another user"
 (umask 077; echo password > "$work/file")
 bad "a password" "is too short for a secret: write at least 32 random bytes"
-(umask 077; printf '%40s\r\n' > "$work/file")
+(umask 077; printf '%40s\r\n' '' > "$work/file")
 bad "white space" "is blank"
 (umask 077; head -c 32 /dev/zero > "$work/file")
 bad "zeros" "is blank"

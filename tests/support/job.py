@@ -101,7 +101,7 @@ def remote(shell: Sequence[str], timeout_s: float = TIMEOUT_S) -> Host:
     return wrap
 
 
-def libcrypto(state):
+def libcrypto(state: str) -> dict[str, str]:
     """Returns the variables of hosts with it ("on"), or without ("off")."""
     return {"HOCKET_LIBCRYPTO": state, "HOCKET_SECURITY": state}
 

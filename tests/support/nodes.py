@@ -8,8 +8,10 @@ in `Nodes.hosts_file`. The kernel ends a node's processes when the creator ends,
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 import testbed
@@ -79,6 +81,20 @@ class Nodes:
             )
             output.seek(0)
             return subprocess.CompletedProcess(command, code, output.read())
+
+    def watch_for(self, text: str) -> Callable[[], list[int]]:
+        """Starts to count the packets with this text that reach each node from the others."""
+        hosts = range(len(self.names))
+        rule = f"-A INPUT -i eth0 -m string --algo kmp --string {text}"
+        for host in hosts:
+            testbed.restore(host)
+            subprocess.run(testbed.on(host, "iptables", *rule.split()), check=True)
+
+        def count(host: int) -> int:
+            table = subprocess.check_output(testbed.on(host, "iptables", "-vnxL", "INPUT"))
+            return int(re.findall(rb"^ *(\d+) ", table, re.M)[0])
+
+        return lambda: [count(host) for host in hosts]
 
     def close(self) -> None:
         for process in self._inits:

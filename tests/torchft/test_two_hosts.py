@@ -30,9 +30,7 @@ def test_the_guide_trains_on_two_hosts(tmp_path: Path) -> None:
     names = "".join(f"{testbed.address(host)} host{host}\n" for host in range(2))
     (tmp_path / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
     shell(f"mount --bind {tmp_path}/hosts /etc/hosts")
-    (secret := tmp_path / "secret").touch(0o600)
-    secret.write_text("0123456789abcdef" * 4)
-    with job.Job({**INSTALLATION, "HOCKET_SECRET_FILE": secret}) as replicas:
+    with job.Job({**INSTALLATION, "HOME": tmp_path}) as replicas:
         for host, commands in enumerate(commands_by_host()):
             script = f"cd {ROOT}\n{commands.strip()} --min-replicas 2 --steps 200"
             replicas.start(["bash", "-ec", script], host=job.emulated(host))
