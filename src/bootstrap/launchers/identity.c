@@ -104,8 +104,7 @@ static void read_mpi_job(uint8_t *identity, uint32_t rank, uint32_t ranks)
     }
 }
 
-/* `hocket run --nodes` has no job id. It sets "HASH:NAME #HASH" (tools/run/launch_fingerprint.c).
- */
+/* `hocket run --nodes` has no job id. It sets "HASH:NAME #HASH": see launch_fingerprint.c. */
 static void read_command(uint8_t *identity)
 {
     char portable[HKI_LAUNCHER_VALUE_BYTES];
