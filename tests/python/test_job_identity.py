@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from ranks import reserved_port, run, say, wait_for, wait_until
+from ranks import file_barrier, reserved_port, run, say, wait_for, wait_until
 
 import hocket
 
@@ -45,6 +45,7 @@ def two_allocations(rank, _ranks, place, port):
     os.environ["HOCKET_INIT_TIMEOUT"] = "2"
     with pytest.raises(hocket.BootFailed, match=f"ID={8 - rank}; .*ID={7 + rank}.*HOCKET_JOB"):
         hocket.init()
+    file_barrier(rank, range(2), place)  # or one rank's first attempt meets the other's second
     os.environ.update(HOCKET_JOB=place, HOCKET_INIT_TIMEOUT="30")
     return sum_of(1)
 
