@@ -173,7 +173,8 @@ void hki_connect_back_explain(uint64_t job, hki_writer *w)
     while (b && (b->job != job || !b->error))
         b = b->next;
     if (b)
-        hki_append(w, "%sRank %u has started, but it cannot be reached at %.60s either (%s)",
-                   w->len ? ". " : "", b->rank, b->address.shown, strerror(b->error));
+        hki_append(w, "%sRank %u has started, but %s cannot be reached at %.60s either (%s)",
+                   w->len ? ". " : "", b->rank, b->error == ECONNREFUSED ? "has ended or" : "it",
+                   b->address.shown, strerror(b->error));
     pthread_mutex_unlock(&known.lock);
 }

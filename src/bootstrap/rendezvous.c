@@ -281,11 +281,12 @@ static void object(hki_rendezvous *rdzv, const connection *c, const char *there)
     if (!c->stream.objection) return;
     snprintf(rdzv->turned_away, sizeof rdzv->turned_away, "a process at %s: %s", there,
              c->stream.objection);
+    const char *file = hki_env("HOCKET_SECRET_FILE");
     if (!rdzv->objected)
         HKI_LOG(WARN, BOOTSTRAP, rdzv->rank,
-                "refused %s. All hosts of a job need the same secret file (~/" HKI_SECRET_PLACE
-                "), or HOCKET_SECURITY=off to admit anyone",
-                rdzv->turned_away);
+                "refused %s. All hosts need the same HOCKET_SECURITY and, unless that is off, a "
+                "copy of %s. This rank keeps waiting, so restart the other",
+                rdzv->turned_away, file ? file : "~/" HKI_SECRET_PLACE);
     rdzv->objected = true;
 }
 

@@ -11,6 +11,7 @@
 #define HEAD HKI_HANDSHAKE_HEAD
 
 enum { HAS_FILE = HEAD, WANTS_REFUSAL, SECURITY }; /* bytes of a prologue */
+enum { NO_FILE, DEFAULT_FILE, NAMED_FILE };        /* the root's secret, in a refusal */
 
 static bool is_open_to_all(const hki_proof *p) { return p->security == HKI_SECURITY_OFF; }
 
@@ -166,10 +167,11 @@ static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, hki_pr
 /* A proxy closes a connection too, if nobody listens behind it. So a rank asks for a refusal. */
 static hki_reading refuse_key(const hki_stream *c, const hki_pending *pending, const hki_proof *p)
 {
+    const uint32_t place = hki_env("HOCKET_SECRET_FILE") ? NAMED_FILE : DEFAULT_FILE;
     const hki_handshake_head head = {.version = HKI_HANDSHAKE_VERSION,
                                      .kind = HKI_REFUSAL,
                                      .rank = p->security,
-                                     .ranks = p->file != HKI_NO_SECRET,
+                                     .ranks = p->file ? place : NO_FILE,
                                      .round = *p->error != 0};
     uint8_t refusal[HEAD];
     hki_handshake_pack_head(&head, refusal);
@@ -197,9 +199,12 @@ static int explain_refusal(const hki_handshake_head *refusal, int fd, const hki_
     }
     const bool is_six = strchr(root, ':');
     const char *open = is_six ? "[" : "", *close = is_six ? "]" : "";
-    if (!refusal->ranks)
+    if (refusal->ranks == NO_FILE)
         hki_append(&w, "the rank at %s refuses this one: %s", root,
                    p->file ? "it has no secret file. Copy this host's there" : "check the id");
+    else if (refusal->ranks == NAMED_FILE && !hki_env("HOCKET_SECRET_FILE"))
+        hki_append(&w, "%s has another secret: copy its HOCKET_SECRET_FILE to ~/%s here", root,
+                   HKI_SECRET_PLACE);
     else if (hki_env("HOCKET_SECRET_FILE"))
         hki_append(&w, "%s has another secret: copy that host's to HOCKET_SECRET_FILE", root);
     else

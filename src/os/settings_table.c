@@ -133,7 +133,7 @@ static const hki_setting table[] = {
              "off admits anyone, and ignores the secret file."},
     {"HOCKET_SECRET_FILE", PATH("a file name, or off"),
      .help = "Shared secret of multi-host jobs. Unset: ~/.config/hocket/secret, which is created "
-             "when a job needs it."},
+             "when a job needs it. With off, only a job with an id can span hosts."},
     {"HOCKET_LIBCRYPTO", PATH("a file name, on or off"), .default_value = "on",
      .help = "OpenSSL's libcrypto to load. on is the system's."},
     {"HOCKET_LIBPMIX", PATH("a file name, on or off"), .default_value = "on",

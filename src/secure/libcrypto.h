@@ -24,8 +24,8 @@ typedef enum hki_cipher {
 } hki_cipher;
 
 #define HKI_NO_CRYPTO                                                                              \
-    "has no usable libcrypto: install OpenSSL (Debian: libssl3, RHEL: openssl-libs), or set "      \
-    "HOCKET_SECURITY=off on all ranks"
+    "has no usable libcrypto: install OpenSSL (Debian: libssl3, RHEL: openssl-libs), check "       \
+    "HOCKET_LIBCRYPTO, or set HOCKET_SECURITY=off on all ranks"
 
 /* Returns bit 1 << cipher for each one that is fast here, or 0 if the library is missing or refuses
  * a primitive, as in FIPS mode. The first call takes milliseconds. */

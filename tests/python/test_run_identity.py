@@ -24,6 +24,8 @@ def folder(tmp_path_factory):
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_text(SHOW + "# edited" * name.startswith("c/"))
         (root / name).chmod(0o755)
+    (root / "crlf").mkdir()
+    (root / "crlf/train.py").write_bytes(SHOW.replace("\n", "\r\n").encode())
     (root / "b/a").mkdir()
     (root / "b/a/data").touch()
     return root
@@ -83,6 +85,7 @@ def test_different_commands_are_different_jobs(conflict, commands):
         ("a/train", "'my jobs/train'"),
         ("a/python a/train.py", "b/python3.12 b/train.py"),
         ("a/python a/train.py", "b: ./train.py"),
+        ("a/python -u a/train.py", "a/python crlf/train.py"),
         ("a/train --node 0 --seed 1 log0.txt", "a/train --node 1 --seed 1 log1.txt"),
         ("a/train --host=node01", "a/train --host=node02"),
         ("a/train /mnt/a --out=/tmp/tmp.Xy", "a/train b/ --out=/scratch/out"),

@@ -35,7 +35,12 @@ on 0 HOCKET_SECRET_FILE="$work/one" HOCKET_INIT_TIMEOUT=2
 on 1 HOCKET_SECRET_FILE="$work/other"
 ended "different secrets" 3 3
 said 0 "refused a process at 10.77.0.2: it lacks this host's secret file"
+said 0 "a copy of $work/one"
 said 1 "10.77.0.1 has another secret: copy that host's to HOCKET_SECRET_FILE"
+on 0 HOCKET_SECRET_FILE="$work/one" HOCKET_INIT_TIMEOUT=2
+on 1 HOME="$work"
+ended "only rank 0 names its file" 3 3
+said 1 "copy its HOCKET_SECRET_FILE to"
 
 # ---- The file in the home folder
 place=.config/hocket/secret

@@ -63,7 +63,7 @@ static void add_script(fingerprint *f, const char *path)
     FILE *script = regular_file_mode(path) ? fopen(path, "re") : NULL;
     for (int byte; script && (byte = getc(script)) != EOF;) {
         add(&f->exact, byte);
-        add(&f->portable, byte);
+        if (byte != '\r') add(&f->portable, byte);
     }
     if (script) fclose(script);
     f->has_script = true;
@@ -95,7 +95,7 @@ static void add_word(fingerprint *f, const char *word, int nodes)
     const bool names_program = f->expects_program || is_program(word);
     f->expects_program = !strcmp(word, "-m") && f->is_after_python;
     f->is_after_python = is_python(name) || (f->is_after_python && *word == '-');
-    if (is_python(name)) return;
+    if (f->is_after_python) return; /* the interpreter, or its option */
     if (!f->has_script && has_suffix(name, ".py")) add_script(f, word);
     if (names_program) /* train1 and train2 are different ones */
         nodes = -1;
@@ -122,6 +122,6 @@ void launch_set_fingerprint(launch_options *o)
         free(words);
         if (is_python(f.program) && has_suffix(*argument, ".py")) f.program = file_name(*argument);
     }
-    snprintf(o->fingerprint, sizeof o->fingerprint, "%016" PRIx64 ":%.24s #%012" PRIx64, f.portable,
+    snprintf(o->fingerprint, sizeof o->fingerprint, "%016" PRIx64 ":%.20s #%012" PRIx64, f.portable,
              output_escaped(f.program), f.exact & 0xffffffffffffU);
 }
