@@ -11,8 +11,8 @@ from typing import Any
 import numpy
 import pytest
 import ray
+import secret_rank  # Ray would send a global with the payload along with the actor's class
 from ray.util import collective
-from secret_rank import DATA, exchange_in_torch
 
 import hocket.ray
 
@@ -24,10 +24,10 @@ class Actor:
     def exchange(self, rank: int) -> None:
         hocket.ray.set_group_options("default", init_timeout=LIMIT_S)
         collective.init_collective_group(2, rank, hocket.ray.BACKEND)
-        sent = numpy.frombuffer(DATA, "u1")
+        sent = numpy.frombuffer(secret_rank.DATA, "u1")
         received = [numpy.zeros_like(sent) for _ in range(2)]
         collective.allgather(received, sent)
-        assert [part.tobytes() for part in received] == [DATA] * 2
+        assert [part.tobytes() for part in received] == [secret_rank.DATA] * 2
         collective.destroy_collective_group()
 
 
@@ -42,7 +42,7 @@ def train(resources: dict[str, int], **variables: str) -> None:
 
     workers = ScalingConfig(num_workers=2, resources_per_worker=resources)
     config = hocket.ray.TorchConfig(settings=variables)
-    TorchTrainer(exchange_in_torch, scaling_config=workers, torch_config=config).fit()
+    TorchTrainer(secret_rank.exchange_in_torch, scaling_config=workers, torch_config=config).fit()
 
 
 def main(case: str, level: str = "default") -> None:
