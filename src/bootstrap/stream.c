@@ -180,6 +180,20 @@ static hki_reading refuse_key(const hki_stream *c, const hki_pending *pending, c
     return HKI_READ_GONE;
 }
 
+/* Answers a rank that has sent its join without a handshake. */
+static hki_reading refuse_plaintext(const hki_stream *c, uint16_t version)
+{
+    uint8_t frame[HEAD + HKI_RENDEZVOUS_TEXT] = {0};
+    char *text = (char *)frame + HEAD;
+    put_head(frame, HKI_REFUSAL, HKI_RENDEZVOUS_TEXT);
+    if (version != HKI_HANDSHAKE_VERSION)
+        hki_handshake_version_text(version, HKI_HANDSHAKE_VERSION, text);
+    else
+        snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", HKI_ROOT_AUTHENTICATES);
+    hki_sock_write(c->fd, frame, sizeof frame);
+    return HKI_READ_GONE;
+}
+
 /* Writes why the root refuses this rank, and the remedy. */
 static int explain_refusal(const hki_handshake_head *refusal, int fd, const hki_proof *p,
                            char text[HKI_RENDEZVOUS_TEXT])
@@ -225,7 +239,7 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, hki_proof *p,
     if (head.kind != HKI_PROVE) {
         c->objection = "it has HOCKET_SECURITY=off, or another version of hocket";
         pending->is_credible = is_open_to_all(p);
-        return pending->is_credible ? HKI_READ_ALL : HKI_READ_GONE;
+        return pending->is_credible ? HKI_READ_ALL : refuse_plaintext(c, head.version);
     }
     if ((r = hki_pending_read(pending, HKI_NOISE_1)) != HKI_READ_ALL) return r;
     if (!pending->is_credible)
@@ -245,7 +259,8 @@ static bool is_plain_reply(const hki_connector *connector, const hki_proof *p,
                            hki_handshake_head *head)
 {
     return connector->reply_bytes >= HEAD && hki_handshake_read_head(connector->reply, head) &&
-           (head->kind == HKI_REFUSAL || is_open_to_all(p));
+           (head->kind == HKI_REFUSAL || head->version != HKI_HANDSHAKE_VERSION ||
+            is_open_to_all(p));
 }
 
 static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
@@ -295,9 +310,10 @@ int hki_stream_dial(hki_stream *c, int fd, hki_proof *p, const hki_dial_limits *
         snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", p->error);
         r = -EPROTO;
     } else if (is_plain_reply(&connector, p, &head) && !connector.answered) {
-        if (head.kind != HKI_PLAIN)
-            r = head.version == HKI_HANDSHAKE_VERSION ? explain_refusal(&head, fd, p, text)
-                                                      : other_version(head.version, text);
+        if (head.version != HKI_HANDSHAKE_VERSION)
+            r = other_version(head.version, text);
+        else if (head.kind != HKI_PLAIN)
+            r = explain_refusal(&head, fd, p, text);
     } else if (state == HKI_CONNECT_UNREACHABLE) {
         r = -connector.error;
     } else if (state == HKI_CONNECT_REJECTED) {

@@ -15,6 +15,9 @@
 #include "net/tcp/tcp_seal.h"
 #include "secure/secret.h"
 
+#define HKI_ROOT_AUTHENTICATES                                                                     \
+    "HOCKET_SECURITY differs: off here, but not on rank 0: set the same on all ranks"
+
 /* What this rank can prove to ranks on other hosts, and wants to have proven. */
 struct hki_proof {
     hki_security security;

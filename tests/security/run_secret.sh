@@ -119,6 +119,10 @@ on 1
 ended "off on rank 0 only" 3 3
 said 1 "HOCKET_SECURITY differs: off at 10.77.0.1, default here"
 on 0 HOCKET_INIT_TIMEOUT=1
+on 1 HOCKET_SECURITY=off HOCKET_LIBCRYPTO=off
+ended "off without libcrypto on rank 1 only" 3 3
+said 1 "HOCKET_SECURITY differs"
+on 0 HOCKET_INIT_TIMEOUT=1
 on 1 HOCKET_LIBCRYPTO=off
 ended "no libcrypto on rank 1's host" 3 3
 said 1 "this host has no usable libcrypto: install OpenSSL"

@@ -27,8 +27,11 @@ static int explain_other_protocol(const uint8_t bytes[HKI_HANDSHAKE_HEAD], const
                                   char text[HKI_RENDEZVOUS_TEXT])
 {
     hki_handshake_head header;
-    if (hki_handshake_read_head(bytes, &header) && header.version != HKI_HANDSHAKE_VERSION)
+    const bool is_hocket = hki_handshake_read_head(bytes, &header);
+    if (is_hocket && header.version != HKI_HANDSHAKE_VERSION)
         hki_handshake_version_text(HKI_HANDSHAKE_VERSION, header.version, text);
+    else if (is_hocket && header.kind == HKI_REFUSAL) /* of a rank that has not authenticated */
+        snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", HKI_ROOT_AUTHENTICATES);
     else
         snprintf(text, HKI_RENDEZVOUS_TEXT, "another program answers at %.80s: choose another port",
                  address);
