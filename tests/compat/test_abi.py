@@ -25,7 +25,8 @@ def abidiff(*arguments: object) -> str:
 
 def test_no_symbol_is_removed(old: Release, new: Release) -> None:
     run("strip", "-g", "-o", "new.so", new.library)
-    assert "[D]" not in abidiff(old.library, "new.so")
+    removed = re.findall(r"\[D\] .*?(hk_\w+)", abidiff(old.library, "new.so"))
+    assert set(removed) <= {"hk_tool_libsodium"}  # of hocket/unstable/
 
 
 def test_types_only_grow(old: Release, new: Release) -> None:

@@ -26,7 +26,8 @@ def test_flags(old: Release, new: Release) -> None:
 def test_variables(old: Release, new: Release) -> None:
     before, after = (set(re.findall(r"HOCKET_\w+", r.hocket("info", "env"))) for r in (old, new))
     assert "HOCKET_ALGO" in before
-    assert before - after <= {"HOCKET_NOW_FD", "HOCKET_NOW_SLOT"}  # private to the 0.1 launcher
+    private = {"HOCKET_NOW_FD", "HOCKET_NOW_SLOT"}  # of the 0.1 launcher
+    assert before - after <= {*private, "HOCKET_LIBSODIUM"}
 
 
 def test_values_of_variables(old: Release, new: Release) -> None:

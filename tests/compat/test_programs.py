@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from releases import HERE, ROOT, Release, run
+from releases import HERE, ROOT, Release, build_release, run
 
 
 def test_c_examples(old: Release, new: Release) -> None:
@@ -44,16 +44,14 @@ def test_reductions_as_integer_constants(new: Release) -> None:
         new.compile("user.o", "-c", "-Wpedantic", "-DHK_API_VERSION=100", "-x", language, "user.c")
 
 
-def test_tool_header(old: Release, new: Release) -> None:
-    """Rebuilds the old `hocket` command, which uses all of plan.h."""
+def test_tool_header(new: Release) -> None:
+    """Rebuilds 0.1's command, which uses all of plan.h. Later ones use hocket/unstable/."""
+    old = build_release("0.1", new.build / "releases")
     generated = [f for name in ("tool", "show", "trace") for f in old.build.glob(f"gen/{name}_*.c")]
     sources = [*old.source.glob("tools/**/*.c"), *generated, f"-I{old.source}/tools"]
     sources += ["-DHOCKET_NVTX=0", "-DHOCKET_USDT=0"]
-    if old.version not in ("0.1", "0.2", "0.3"):  # it calls functions that were never exported
-        sources.append(new.build / "libhocket.a")
     command = new.compile("hocket", *sources, old.api_flag, "-Wno-format-truncation", "-ldl")
-    hosts = ["--per-host", 2, "--dealt"] if old.version == "0.1" else ["--hosts", "0 1 0 1"]
-    plan = ["plan", "all_reduce", "ring", *hosts]
+    plan = ["plan", "all_reduce", "ring", "--per-host", 2, "--dealt"]
     assert "hosts 0 1 0 1" in run(command, *plan, **new.env)
     assert run(command, *plan, "--cost", **new.env) == old.hocket(*plan, "--cost")
     run(command, "perf", "all_reduce", "-n", 2, "-b", "1K", "-e", "1K", **new.env)
@@ -118,7 +116,9 @@ def test_mixed_job_is_refused_over_tcp(
     errors = {name: Path(name).read_text() for name in ("new", "old")}
     assert all(error.endswith("exit 3\n") for error in errors.values()), errors
     assert "version" in errors["new"], errors
-    assert "version" in errors["old"] or old.version == "0.1", errors  # which has no handshake
+    # The new rank does not fall back to plaintext, in which such a root would learn its version.
+    cause = "libsodium" if (security, new_rank) == ("old lacks libsodium", 1) else "version"
+    assert cause in errors["old"] or old.version == "0.1", errors  # which has no handshake
 
 
 def test_python_api(old: Release, new: Release) -> None:

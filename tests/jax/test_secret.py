@@ -21,7 +21,7 @@ EXCHANGE = [sys.executable, str(HERE / "scenarios.py"), "exchange", PAYLOAD]
 # Process 1 first gives the id from the coordinator to a process with another home folder.
 WITH_STRANGER = f"""
 import os, subprocess, sys, jax, scenarios
-from hocket import _bootstrap
+from hocket import _bootstrap, _identity
 from hocket.jax import _private
 
 STRANGER = '''
@@ -31,6 +31,7 @@ create(1, 2, without_secret(sys.stdin.buffer.read()), config(None, None, None, N
 
 def after_stranger(*arguments, create_at=_bootstrap.create_at):
     made = _private.coordinator()[0].blocking_key_value_get_bytes("hocket/id", 1000)
+    made = made[len(_identity.NONE) :]
     variables = os.environ | dict(HOME="/run")
     assert subprocess.run([sys.executable, "-c", STRANGER], input=made, env=variables).returncode
     return create_at(*arguments)
