@@ -181,15 +181,14 @@ static hki_reading refuse_key(const hki_stream *c, const hki_pending *pending, c
 }
 
 /* Answers a rank that has sent its join without a handshake. */
-static hki_reading refuse_plaintext(const hki_stream *c, uint16_t version)
+static hki_reading refuse_plaintext(hki_stream *c, uint16_t version, char *refusal)
 {
-    uint8_t frame[HEAD + HKI_RENDEZVOUS_TEXT] = {0};
-    char *text = (char *)frame + HEAD;
+    uint8_t frame[HEAD + HKI_RENDEZVOUS_TEXT];
+    const bool is_same = version == HKI_HANDSHAKE_VERSION;
     put_head(frame, HKI_REFUSAL, HKI_RENDEZVOUS_TEXT);
-    if (version != HKI_HANDSHAKE_VERSION)
-        hki_handshake_version_text(version, HKI_HANDSHAKE_VERSION, text);
-    else
-        snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", HKI_ROOT_AUTHENTICATES);
+    c->objection = is_same ? "it has HOCKET_SECURITY=off" : NULL;
+    if (!is_same) hki_handshake_version_text(version, HKI_HANDSHAKE_VERSION, refusal);
+    hki_put_text(frame + HEAD, is_same ? HKI_ROOT_AUTHENTICATES : refusal, HKI_RENDEZVOUS_TEXT);
     hki_sock_write(c->fd, frame, sizeof frame);
     return HKI_READ_GONE;
 }
@@ -237,9 +236,8 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, hki_proof *p,
     if (r != HKI_READ_ALL) return r;
     if (!hki_handshake_read_head(pending->first, &head)) return HKI_READ_GONE;
     if (head.kind != HKI_PROVE) {
-        c->objection = "it has HOCKET_SECURITY=off, or another version of hocket";
         pending->is_credible = is_open_to_all(p);
-        return pending->is_credible ? HKI_READ_ALL : refuse_plaintext(c, head.version);
+        return pending->is_credible ? HKI_READ_ALL : refuse_plaintext(c, head.version, refusal);
     }
     if ((r = hki_pending_read(pending, HKI_NOISE_1)) != HKI_READ_ALL) return r;
     if (!pending->is_credible)

@@ -58,7 +58,7 @@ int hki_stream_dial(hki_stream *, int fd, hki_proof *, const hki_dial_limits *,
                     char text[HKI_RENDEZVOUS_TEXT]);
 /* Continues the root's handshake on the stream of a pending TCP connection, without waiting. ALL:
  * the stream is open; if it is not encrypted, `first` has the head of its first frame. GONE: close
- * it. `refusal` is written only for an authenticated rank of another version. */
+ * it. `refusal` is written only for a rank of another version. */
 hki_reading hki_stream_accept(hki_stream *, hki_pending *, hki_proof *,
                               char refusal[HKI_RENDEZVOUS_TEXT]);
 void hki_stream_close(hki_stream *);
