@@ -1,4 +1,4 @@
-# The `hocket` command: one folder per sub-command over the public headers only.
+# The `hocket` command: one folder per sub-command. src/ROOMS lists the modules that it may use.
 file(GLOB_RECURSE TOOL_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/*.c)
 list(APPEND TOOL_SOURCES ${PROJECT_BINARY_DIR}/gen/tool_commands.c)
 
@@ -34,7 +34,7 @@ if(HOCKET_COMMAND)
   add_library(tool_objects OBJECT ${TOOL_SOURCES}) # the tests link them to a faulty library too
   target_compile_definitions(tool_objects PRIVATE _GNU_SOURCE)
   target_include_directories(tool_objects PRIVATE ${PROJECT_SOURCE_DIR}/tools
-                             ${PROJECT_SOURCE_DIR}/include)
+                             ${PROJECT_SOURCE_DIR}/include ${PROJECT_SOURCE_DIR}/src)
   add_executable(hocket_command $<TARGET_OBJECTS:tool_objects>)
   set_target_properties(hocket_command PROPERTIES OUTPUT_NAME hocket)
   target_link_libraries(hocket_command PRIVATE hocket_static)

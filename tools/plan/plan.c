@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket plan: prints plans, proves them, counts their cost and shows what each rank holds. */
-#include "plan.h"
+#include "plan_cost.h"
 
 #include "common/output.h"
 

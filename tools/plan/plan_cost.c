@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket plan: prints the cost of algorithms by formula and from their plans, and the predicted
  * time. */
-#include "plan.h"
+#include "plan_cost.h"
 
 #include <stdio.h>
 #include <stdlib.h>
