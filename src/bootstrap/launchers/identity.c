@@ -183,9 +183,9 @@ bool hki_identity_conflict(const uint8_t own[HK_TOOL_IDENTITY_BYTES],
     if (field == FIELDS) return false;
     describe(own, field, here);
     describe(peer, field, there);
-    snprintf(conflict, HK_TOOL_CONFLICT_BYTES,
-             "another job (%s; this is %s): %s, or share a HOCKET_JOB to be one job", there, here,
-             field == COMMAND ? "script or arguments differ. Use another port"
-                              : "use another port");
+    hki_append(&(hki_writer){conflict, HK_TOOL_CONFLICT_BYTES, 0},
+               "another job (%s; this is %s): %s, or share a HOCKET_JOB to be one job", there, here,
+               field == COMMAND ? "script or arguments differ. Use another port"
+                                : "use another port");
     return true;
 }
