@@ -38,7 +38,8 @@ static void report_cipher(const doctor_job *job, checklist *list)
     const bool limits = doctor_encryption_limits(job);
     char cost[CHECKLIST_TEXT] = "";
     if (job->plaintext_mb_per_s)
-        snprintf(cost, sizeof cost, "; encryption %s the link: %s sends %s with it, and %s without",
+        snprintf(cost, sizeof cost,
+                 "; encryption %s the link: %s sends %.40s with it, and %.40s without",
                  limits ? "limits" : "does not limit", doctor_rank_text(job, job->busiest.rank).s,
                  doctor_rate_text(job->encrypted_mb_per_s).s,
                  doctor_rate_text(job->plaintext_mb_per_s).s);
