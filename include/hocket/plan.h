@@ -10,11 +10,6 @@
 #include <string.h>
 
 #define hk_tool_knob hk_tool_setting
-#define hk_tool_now hk_tool_activity
-#define HK_NOW_OUTSIDE HK_ACTIVITY_OUTSIDE
-#define HK_NOW_RUNNING HK_ACTIVITY_RUNNING
-#define HK_NOW_WAITING HK_ACTIVITY_WAITING
-#define HK_NOW_NOBODY HK_ACTIVITY_NOBODY
 
 typedef struct hk_tool_call_v100 {
     const char *op, *algorithm;

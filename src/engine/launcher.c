@@ -10,7 +10,6 @@
 static struct {
     hki_launcher_record *launcher, *records; /* of this process, of all */
     size_t nrecords;
-    bool is_legacy;
     uint8_t *heads;    /* a page for the segment of each of these processes; NULL: there are none */
     uint64_t heads_id; /* of that file */
 } process;
@@ -60,7 +59,6 @@ static void map_launcher(void)
     process.records = records;
     process.nrecords = n;
     process.launcher = &records[at];
-    process.is_legacy = status_field(LAUNCHER_FD) != theirs;
     if (heads < 0) return;
     process.heads = hki_map_shared_if_sealed(heads, SIZE_MAX, &bytes);
     process.heads_id = hki_inode(heads);
@@ -79,11 +77,6 @@ hki_launcher_record *hki_launcher(void)
     hki_launcher_record *record = process.launcher;
     pthread_mutex_unlock(&hki_process.lock);
     return record;
-}
-
-hk_status_entry *hki_launcher_legacy_status(void)
-{
-    return hki_launcher() && process.is_legacy ? &process.launcher->status : NULL;
 }
 
 int32_t hki_launcher_end(int32_t pid)

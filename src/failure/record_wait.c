@@ -154,6 +154,4 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
     describe_wait(&entry->status, t, rank, f->clock_offset_us);
     hki_history_add_wait(tasks->engine->recorder.record, entry,
                          hki_max(entry->calls, tasks->record.polled_calls));
-    if (tasks->record.legacy && awaited)
-        memcpy(tasks->record.legacy, &entry->status, offsetof(hk_status_entry, uid));
 }

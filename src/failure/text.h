@@ -39,7 +39,7 @@ typedef struct hki_failure_detail {
             uint8_t room[4];
         };
         struct {               /* HK_PEER_LOST */
-            int32_t end;       /* of its process: see hk_tool_activity */
+            int32_t end;       /* of its process: see hki_launcher_record */
             uint8_t presence;  /* hki_presence */
             uint8_t is_blocked; /* HKI_NO_DATA_PATH: the two have never been connected */
             uint64_t finished; /* see hki_failure_defers. Also in HK_PEER_LEFT */

@@ -16,12 +16,6 @@
 _Static_assert((int)HKI_NOTHING == HK_TOOL_NOTHING && (int)HKI_VECTOR == HK_TOOL_VECTOR &&
                    (int)HKI_BLOCK == HK_TOOL_BLOCK && (int)HKI_BLOCKS == HK_TOOL_BLOCKS,
                "tools see what the table says");
-_Static_assert(sizeof(hk_tool_activity) == sizeof(hki_launcher_record) &&
-                   offsetof(hk_tool_activity, pad) == offsetof(hk_status_entry, uid) &&
-                   offsetof(hk_tool_activity, member) == offsetof(hki_launcher_record, member) &&
-                   offsetof(hk_tool_activity, suffers) == offsetof(hki_launcher_record, suffers) &&
-                   offsetof(hk_tool_activity, reason) == offsetof(hki_launcher_record, reason),
-               "launcher and ranks agree on the record");
 
 _Static_assert((int)HK_TOOL_ALL == HKI_ALL_RANKS && (int)HK_TOOL_INCLUSIVE == HKI_INCLUSIVE &&
                    (int)HK_TOOL_EXCLUSIVE == HKI_EXCLUSIVE,

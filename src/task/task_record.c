@@ -19,8 +19,7 @@ void hki_task_record_open(hki_tasks *tasks)
     if (entry) tasks->record.entry = entry;
     atomic_store(&tasks->routes->bulletin->activity.record_fd, tasks->engine->recorder.fd);
     hki_launcher_record *launcher = shape->ranks > 1 ? hki_launcher() : NULL;
-    if (launcher) HKI_STATUS_SET(&launcher->status, uid, shape->uid);
-    if (!tasks->engine->thread_group) tasks->record.legacy = hki_launcher_legacy_status();
+    if (launcher) atomic_store(&launcher->uid, shape->uid);
 }
 
 void hki_task_record_update(hki_tasks *tasks, uint64_t now_ns)
@@ -132,7 +131,6 @@ void hki_task_record_end_wait(const hk_request *t, hk_status status)
         atomic_store(&tasks->routes->bulletin->activity.state, HK_STATUS_IDLE);
     }
     if (tasks->record.waiter != t) return;
-    if (tasks->record.legacy) tasks->record.legacy->state = HK_STATUS_IDLE;
     tasks->record.waiter = NULL;
     if (!status || !hki_has_failed(tasks))
         HKI_STATUS_SET(&tasks->record.entry->status, state, HK_STATUS_IDLE);

@@ -38,7 +38,6 @@ typedef struct hki_comm_record {
     uint64_t next_wait_us;            /* when to describe a wait again */
     uint64_t polled_calls;            /* the call counter when `waiter` was last polled, or 0 */
     uint64_t sent_bytes, saved_bytes; /* that the record's counters include */
-    hk_status_entry *legacy;          /* hki_launcher_legacy_status */
     hk_flight_comm private_entry;
 } hki_comm_record;
 

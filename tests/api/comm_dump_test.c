@@ -2,7 +2,7 @@
  * hk_comm_dump: a blocked rank, a rank on another host, and bad arguments. */
 #include "processes.h"
 
-#include <hocket/unstable/status.h>
+#include <hocket/unstable/flight_record.h>
 
 #include <sched.h>
 
@@ -90,7 +90,7 @@ static void reuses_entries_of_destroyed_communicators(void **state)
     hk_comm *comm, *copy;
     char text[DUMP_BYTES];
     assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
-    for (int i = 0; i <= HK_STATUS_ENTRIES; i++) {
+    for (int i = 0; i <= 32 * HK_FLIGHT_COMMS; i++) {
         assert_int_equal(hk_comm_dup(comm, &copy), HK_OK);
         assert_true(dump(copy, text));
         assert_string_equal(text, "rank 0: outside hocket, last operation #0\n");

@@ -65,7 +65,7 @@ static void on_pause(const launch_job *j)
 
 /* ---- Ends of ranks */
 
-static hk_tool_activity *activity_of(const launch_job *j, int i)
+static hki_launcher_record *activity_of(const launch_job *j, int i)
 {
     return &j->activity[j->ranks[i].slot];
 }
@@ -105,7 +105,8 @@ static int report_end(launch_job *j, int i, const char *sequel)
         fprintf(stderr, "killed by signal %d (%s)%s\n", sig,
                 sig == SIGKILL ? "out of memory?" : strsignal(sig), sequel);
     else if (j->activity && activity_of(j, i)->reason[0])
-        output_line(stderr, "ended with %.*s%s", HK_TOOL_REASON, activity_of(j, i)->reason, sequel);
+        output_line(stderr, "ended with %.*s%s", (int)sizeof j->activity->reason,
+                    activity_of(j, i)->reason, sequel);
     else
         fprintf(stderr, "exited with code %d%s\n", r->code, sequel);
     return r->ended ? r->code : 1;
@@ -141,7 +142,7 @@ enum { NO_CAUSE, SUFFERS, ENDS_SOON, EXITED, KILLED };
 static int cause_of_end(const launch_job *j, int i)
 {
     const launch_rank *r = &j->ranks[i];
-    const hk_tool_activity *a = j->activity ? activity_of(j, i) : &(hk_tool_activity){0};
+    const hki_launcher_record *a = j->activity ? activity_of(j, i) : &(hki_launcher_record){0};
     if (r->ended && (r->code == 0 || r->tolerated)) return NO_CAUSE;
     if (a->suffers) return r->ended ? SUFFERS : NO_CAUSE;
     if (!r->ended) return a->reason[0] ? ENDS_SOON : NO_CAUSE;

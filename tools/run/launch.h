@@ -9,6 +9,7 @@
 #define HOCKET_LAUNCH_H
 
 #include "common/tool.h"
+#include "engine/launcher.h"
 #include "launch_cpus.h"
 #include "why/job.h"
 
@@ -90,7 +91,7 @@ typedef struct launch_job {
     int exec_error[2]; /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
     int activity_fd, heads_fd;  /* heads_fd: a page for each slot; -1 if the kernel refuses */
-    hk_tool_activity *activity; /* one a slot; NULL if the kernel refuses */
+    hki_launcher_record *activity; /* one a slot; NULL if the kernel refuses */
     launch_cpus *cpus;          /* of each rank */
     char id[33];                /* HOCKET_JOB */
     int master_port;            /* MASTER_PORT: free when it was looked for; 0: none */

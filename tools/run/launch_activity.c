@@ -25,7 +25,7 @@ void launch_activity_open(launch_job *j)
 {
     /* Other ranks still read a dead rank's slot, so each replacement gets a new one. */
     const size_t ranks = (size_t)j->o->ranks, slots = ranks + (size_t)j->o->max_respawns;
-    const size_t bytes = slots * sizeof(hk_tool_activity);
+    const size_t bytes = slots * sizeof(hki_launcher_record);
     j->activity_fd = inherited("hocket-activity", bytes);
     if (j->activity_fd < 0) return;
     void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED, j->activity_fd, 0);
@@ -42,13 +42,13 @@ bool launch_is_excluded(const launch_job *j, int i)
     return j->activity && j->activity[j->ranks[i].slot].excluded;
 }
 
-/* `member` is 0 for a replacement that has not joined, for the library of release 0.3, and behind a
+/* `member` is 0 for a replacement that has not joined, and behind a
  * wrapper that closes descriptors. */
 int launch_check_failures(const launch_job *j)
 {
     const launch_failure *first = NULL;
     for (int k = 0; j->activity && k < j->nfailures; k++) {
-        const hk_tool_activity *a = &j->activity[j->failures[k].slot];
+        const hki_launcher_record *a = &j->activity[j->failures[k].slot];
         if (!a->member || a->excluded) continue;
         if (!first || (j->activity[first->slot].suffers && !a->suffers)) first = &j->failures[k];
     }

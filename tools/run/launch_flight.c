@@ -130,12 +130,10 @@ void launch_flight_note_end(const launch_job *j, int i)
     mark(j, i, offsetof(hk_flight_header, end), r->signal ? r->signal : -1 - r->code);
 }
 
-/* The library of 0.3 sets the uid only in a replacement. */
 bool launch_status_has_joined(const launch_job *j, int i)
 {
-    hk_status_entry s;
-    memcpy(&s, &j->activity[j->ranks[i].slot], sizeof s);
-    return s.uid || (!launch_is_replacement(j, i) && (j->ranks[i].tolerated || mark(j, i, 0, 0)));
+    return j->activity[j->ranks[i].slot].uid ||
+           (!launch_is_replacement(j, i) && (j->ranks[i].tolerated || mark(j, i, 0, 0)));
 }
 
 void launch_flight_note_interrupt(const launch_job *j)

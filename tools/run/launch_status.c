@@ -19,14 +19,10 @@ typedef struct status_rows {
     size_t n;
 } status_rows;
 
-/* A library of 0.3 or earlier writes its rank's hk_tool_activity instead. */
 static status_row first_row(const launch_job *j, int i)
 {
-    hk_status_entry s = {.job_rank = (uint32_t)(j->first_rank + i)};
-    if (j->activity) memcpy(&s, &j->activity[j->ranks[i].slot], offsetof(hk_status_entry, owner));
-    s.waiting_for_job_rank = s.waiting_for;
-    const bool joined = s.uid;
-    s.uid = 0;
+    const hk_status_entry s = {.job_rank = (uint32_t)(j->first_rank + i)};
+    const bool joined = j->activity && j->activity[j->ranks[i].slot].uid;
     return (status_row){&j->ranks[i], s, launch_is_replacement(j, i) && !joined, joined, 0};
 }
 
@@ -34,7 +30,6 @@ static void add_entry(status_rows *rows, uint32_t i, hk_status_entry s)
 {
     status_row *row = &rows->at[i];
     s.job_rank = row->status.job_rank;
-    if (row->status.state && !row->status.version) return; /* first_row has shown its wait */
     if (row->status.state == HK_STATUS_IDLE)
         row->status = s;
     else if (s.state != HK_STATUS_IDLE)

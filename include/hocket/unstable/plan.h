@@ -16,7 +16,7 @@ extern "C" {
 
 /* ---- What this build can do */
 
-/* Operations; the index is the number of the operation in hk_tool_activity.op. */
+/* Operations; the index is the number of the operation. */
 typedef struct hk_tool_op {
     const char *name; /* "all_reduce" */
     int collective;   /* 0: send, recv, group */
@@ -301,37 +301,6 @@ HK_API int hk_tool_cpus(void);
  * environment variables. Return 0 if the text is wrong. */
 HK_API int hk_tool_time(const char *text, uint64_t *us);
 HK_API int hk_tool_rate(const char *text, uint64_t *bytes_per_s);
-
-/* ---- What a rank is doing */
-
-/* The launcher creates a memory file with one of these records for each of its ranks. The ranks
- * inherit it: HOCKET_ACTIVITY_FD is its descriptor, and HOCKET_ACTIVITY_SLOT the index of the
- * rank's own record. The library writes what the launcher reads, but for two fields. There is no
- * lock, so a reader may see some fields before a change and others after it. The fields before
- * `pad` describe long waits, and only for a launcher of 0.3 or earlier. */
-enum { HK_ACTIVITY_OUTSIDE, HK_ACTIVITY_RUNNING, HK_ACTIVITY_WAITING };
-#define HK_ACTIVITY_NOBODY UINT32_MAX
-#define HK_TOOL_REASON 116
-typedef struct hk_tool_activity {
-    uint64_t seq;          /* operations entered; 0: none yet */
-    uint64_t finished;     /* operations finished */
-    uint64_t count, bytes; /* of the operation; count: not of vector variants */
-    uint32_t op, dtype;
-    uint32_t step, steps; /* of its plan */
-    uint32_t waiting_for; /* rank, or HK_ACTIVITY_NOBODY */
-    uint32_t state;       /* HK_ACTIVITY_* */
-    uint64_t since_us;    /* CLOCK_MONOTONIC: when this state began */
-    char pad[48];
-    uint64_t token;    /* names the process to other ranks */
-    uint32_t member;   /* it has joined a job; 0: `excluded` is not known */
-    uint32_t excluded; /* written by other ranks, which have shrunk the job without this one */
-    uint32_t suffers; /* the process because of which an operation failed; 0: none; UINT32_MAX: one
-                         of another machine */
-    /* Written by the launcher, so that the other ranks can say how this one has ended. */
-    int32_t pid;
-    int32_t end; /* n > 0: signal n killed it; -1 - n: it exited with code n; 0: it runs */
-    char reason[HK_TOOL_REASON]; /* why it ends, as given to hk_fail; "": not known */
-} hk_tool_activity;
 
 /* ---- Traces */
 

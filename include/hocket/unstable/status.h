@@ -1,24 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The status of a communicator in a flight record, for hocket's own tools. May change with any
- * release. The constants of status tables remain for the tools of 0.3; nothing writes such a table.
- */
+ * release. */
 #ifndef HOCKET_UNSTABLE_STATUS_H
 #define HOCKET_UNSTABLE_STATUS_H
 
 #include <stdint.h>
 
 #define HK_STATUS_VERSION 1
-#define HK_STATUS_FILE "hocket-status-v1." /* the memfd's name; changes with the version */
-#define HK_STATUS_ENTRIES 8192
-#define HK_STATUS_TABLE_BYTES (HK_STATUS_ENTRIES * sizeof(hk_status_entry))
-#define HK_STATUS_TABLES_PER_RANK 16
 #define HK_STATUS_NO_RANK UINT32_MAX
 
 enum { HK_STATUS_IDLE, HK_STATUS_RUNNING, HK_STATUS_WAITING };
 
-/* Describes a long wait. The fields before `uid` are laid
- * out as in hk_tool_activity. */
+/* Describes a long wait. */
 typedef struct hk_status_entry {
     uint64_t seq;      /* of the operation; sends and receives count separately; 0: none yet */
     uint64_t finished; /* collectives */

@@ -95,7 +95,7 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
              "check that the job is running, uses the same folder and calls hk_comm_admit");
     hki_join_offer offer = {0};
     hki_launcher_record *launcher = hki_launcher();
-    const uint64_t joined = launcher ? launcher->status.uid : 0;
+    const uint64_t joined = launcher ? atomic_load(&launcher->uid) : 0;
     hk_status status;
     for (uint64_t pause_us = FIRST_PAUSE_US;
          !(status = await_offer(dir, pause_us == FIRST_PAUSE_US, deadline_us, &offer));
@@ -104,7 +104,7 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
         status = hki_comm_grow(NULL, offer.ranks, &offer.id, offer.rank, comm, &config);
         if (status != HK_BOOT && !hk_breaks(status)) return status;
         snprintf(error, sizeof error, "%s", hki_last_error(NULL));
-        if (launcher) HKI_STATUS_SET(&launcher->status, uid, joined); /* it was not admitted */
+        if (launcher) atomic_store(&launcher->uid, joined); /* it was not admitted */
         pause_until(hki_min(deadline_us, hki_now_us() + pause_us));
     }
     if (status != HK_TIMEOUT) return status;
