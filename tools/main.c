@@ -120,7 +120,7 @@ int main(int argc, char **argv)
         return TOOL_OK;
     }
     for (const tool_command *const *c = tool_commands; *c; c++) {
-        if (!hk_tool_name_is(argv[1], (*c)->name)) continue;
+        if (!hki_name_is(argv[1], (*c)->name)) continue;
         char name[64];
         snprintf(name, sizeof name, "hocket %s", (*c)->name);
         argv[1] = name;

@@ -89,6 +89,9 @@ typedef struct hki_algo {
 enum { HKI_DIRECT_PEERS = 32 }; /* up to which a high latency repays a connection to each */
 
 extern const hki_algo *const hki_algos[]; /* NULL-terminated, generated */
+#define HKI_EACH_ALGO(a, op)                                                                       \
+    for (const hki_algo *const *at_ = hki_algos, *a; ((a) = *at_); at_++)                          \
+        if ((a)->ops & HKI_OP_BIT(op))
 
 /* The algorithm of that name for op, or NULL. */
 const hki_algo *hki_algo_find(hki_op op, const char *name);

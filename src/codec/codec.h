@@ -50,6 +50,12 @@ const hki_codec *hki_codec_find(const char *name); /* NULL: there is none */
 /* A number that another rank sent may be none: "?". */
 const char *hki_codec_name(uint8_t number);
 
+/* Returns the bits of a value, in long vectors. */
+static inline double hki_codec_bits(const hki_codec *c)
+{
+    return 8.0 * (double)c->bytes(HKI_CODEC_PIECE) / HKI_CODEC_PIECE;
+}
+
 /* A wire format as settings name it. */
 typedef struct hki_wire {
     const hki_codec *codec; /* NULL: values travel as they are */

@@ -60,6 +60,15 @@ char *hki_tuned_text(const char *path, bool warn)
     return text;
 }
 
+char *hki_tuned_links_text(void)
+{
+    char path[4096];
+    char *text = hki_tuned_path(path) ? hki_tuned_text(path, true) : NULL;
+    if (hki_env_path("HOCKET_TUNE")) return text;
+    hki_free(text);
+    return NULL;
+}
+
 hki_tuned *hki_tuned_load(bool says)
 {
     char path[4096];

@@ -10,6 +10,9 @@
 bool hki_tuned_path(char path[4096]);
 /* Returns the text, which the caller frees, or NULL. `warn` logs what cannot be understood. */
 char *hki_tuned_text(const char *path, bool warn);
+/* Does so, with warnings, but returns NULL unless HOCKET_TUNE names the file: only then do jobs use
+ * its link rates. */
+char *hki_tuned_links_text(void);
 hki_tuned_machine hki_this_machine(void);
 /* The choices that ranks of one host can use here. NULL: none, or no memory; a warning says if a
  * file was passed over, if this rank is to say it. The caller frees them. */

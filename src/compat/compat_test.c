@@ -2,6 +2,7 @@
  * Pins the numbers that files and binaries of released versions contain. Never change an expected
  * value here. `make compat` checks against the releases themselves. */
 #include "diag/trace_form.h"
+#include "diag/trace_form.h"
 #include "test.h"
 
 #include <hocket/unstable/plan.h>
@@ -16,7 +17,7 @@ static const char *stored_operation(uint8_t number, const char *algorithm)
     hki_trace_pack_event(&event, file + HKI_TRACE_HEAD);
     file[HKI_TRACE_HEAD + 1] = number;
     hki_trace_seal(file + HKI_TRACE_HEAD);
-    assert_true(hk_tool_trace_event(file, sizeof file, 0, &event));
+    assert_true(hki_trace_event(file, sizeof file, 0, &event));
     assert_true(hk_tool_op_at(event.op, &op));
     return op.name;
 }

@@ -6,11 +6,6 @@
 #include <hocket/unstable/plan.h>
 #include <stdio.h>
 
-HK_API int hk_tool_knob_at(size_t i, hk_tool_setting *setting)
-{
-    return hk_tool_setting_at(i, setting);
-}
-
 HK_API const char *hk_tool_algo_current_name(const char *name)
 {
     return hki_compat_algorithm(name);

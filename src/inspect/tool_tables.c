@@ -37,14 +37,6 @@ HK_API int hk_tool_op_at(size_t i, hk_tool_op *op)
     return 1;
 }
 
-HK_API int hk_tool_type_at(size_t i, hk_tool_type *type)
-{
-    if (i >= HK_DTYPES) return 0;
-    const hk_dtype t = (hk_dtype)i;
-    *type = (hk_tool_type){hk_dtype_name(t), 8 * (int)hk_dtype_size(t), (int)hki_dtype_mantissa(t)};
-    return 1;
-}
-
 HK_API int hk_tool_reduces(hk_dtype dtype, hk_redop redop)
 {
     hki_reduction r;
@@ -75,63 +67,6 @@ HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo)
         }
     }
     return 0;
-}
-
-HK_API int hk_tool_transport_at(size_t i, hk_tool_transport *transport)
-{
-    for (size_t k = 0; hki_transports[k]; k++) {
-        if (k != i) continue;
-        *transport = (hk_tool_transport){hki_transports[k]->name, hki_transports[k]->summary};
-        return 1;
-    }
-    return 0;
-}
-
-HK_API int hk_tool_kernel_at(size_t i, hk_tool_kernel *kernel)
-{
-    const char *forced = hki_kern_init(hki_env("HOCKET_ISA")),
-               *used = forced ? forced : hki_kern_isa();
-    for (size_t k = 0; hki_isas[k]; k++) {
-        if (k != i) continue;
-        const hki_isa *isa = hki_isas[k];
-        *kernel = (hk_tool_kernel){isa->name, isa->usable(), used == isa->name};
-        return 1;
-    }
-    return 0;
-}
-
-HK_API int hk_tool_copy_profile_at(size_t i, hk_tool_copy_profile *profile)
-{
-    const bool is_known = hki_copy_profile_select(hki_env_text("HOCKET_COPY_PROFILE", NULL));
-    for (const hki_copy_profile *p = hki_copy_profiles; p->name; p++) {
-        if (i--) continue;
-        *profile = (hk_tool_copy_profile){p->name, p->measured_on,
-                                          is_known && p == hki_copy_profile_in_use()};
-        return 1;
-    }
-    return 0;
-}
-
-HK_API int hk_tool_wire_at(size_t i, hk_tool_wire *wire)
-{
-    for (size_t k = 0; hki_codecs[k]; k++) {
-        if (k != i) continue;
-        const hki_codec *c = hki_codecs[k];
-        *wire = (hk_tool_wire){c->name, c->summary,
-                               8.0 * (double)c->bytes(HKI_CODEC_PIECE) / HKI_CODEC_PIECE, c->error,
-                               c->feedback};
-        return 1;
-    }
-    return 0;
-}
-
-HK_API int hk_tool_status_at(size_t i, hk_tool_status *status)
-{
-    size_t n;
-    const hki_status_info *s = hki_status_table(&n);
-    if (i >= n) return 0;
-    *status = (hk_tool_status){s[i].status, s[i].name, s[i].meaning, s[i].cause, s[i].remedy};
-    return 1;
 }
 
 /* Fills the call, and returns the algorithm for it, or NULL. */
@@ -187,16 +122,4 @@ HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_
     c.slots = slots;
     const uint64_t ns = hki_predict_call(a, &c, hki_message_bytes(&c, cache->link, bytes), &rates);
     return ns == UINT64_MAX ? 0 : (double)ns / 1000;
-}
-
-HK_API int hk_tool_cpus(void) { return (int)hki_cpus(); }
-HK_API int hk_tool_time(const char *text, uint64_t *us) { return hki_parse_time(text, us); }
-HK_API int hk_tool_rate(const char *text, uint64_t *bytes_per_s)
-{
-    return hki_parse_rate(text, bytes_per_s);
-}
-
-HK_API const char *hk_tool_libcrypto(void)
-{
-    return hki_crypto_load() ? hki_crypto_version() : NULL;
 }

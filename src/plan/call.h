@@ -42,7 +42,7 @@ typedef enum __attribute__((packed)) hki_reduces {
     HKI_EXCLUSIVE  /* the ranks before this one, so rank 0 has no output */
 } hki_reduces;
 
-/* Traces, status entries and hk_tool_op_at use these numbers, so append new operations. */
+/* Traces and status entries use these numbers, so append new operations. */
 /* clang-format off */
 typedef enum hki_op {
     HKI_ALL_REDUCE, HKI_ALL_GATHER, HKI_REDUCE_SCATTER, HKI_BROADCAST, HKI_REDUCE, HKI_GATHER,

@@ -4,8 +4,6 @@
 #include "members.h"
 #include "values.h"
 
-#include <hocket/unstable/plan.h>
-
 enum { COUNT = 40000 }; /* several chunks */
 
 /* Concatenates strings of hexadecimal digits 1 to f, which is associative but not commutative. */
@@ -100,11 +98,8 @@ static void operation_numbers_are_stable(void **state)
 {
     static const char *const last[] = {"scatter_v", "barrier", "send",  "recv",
                                        "group",     "scan",    "exscan"};
-    hk_tool_op op;
-    for (size_t i = 0; i < HKI_COUNT(last); i++) {
-        assert_true(hk_tool_op_at(12 + i, &op));
-        assert_string_equal(op.name, last[i]);
-    }
+    for (size_t i = 0; i < HKI_COUNT(last); i++)
+        assert_string_equal(hki_op_name(12 + i), last[i]);
     assert_int_equal(hki_collectives[HKI_DATA_COLLECTIVES], HKI_BARRIER);
 }
 

@@ -4,12 +4,13 @@
  * is planted: one rank does something else for 120 ms before each call. It must be found as the
  * others' waiting for that rank, and not as transfer; no test asserts a time that a busy machine
  * could break by being slow elsewhere. Ranks are threads. */
+#include "diag/trace_form.h"
+#include "plan/call.h"
 #include "files.h"
 #include "members.h"
 
 #include "diag/trace_form.h"
 
-#include <hocket/unstable/plan.h>
 #include <time.h>
 
 enum { RANKS = 4, LATE = 2, CALLS = 9, COUNT = 1000 };
@@ -53,10 +54,10 @@ static size_t events_of(int rank, hk_tool_event *out, size_t most)
     size_t len;
     hk_tool_trace t;
     uint8_t *bytes = file_of(rank, path, &len);
-    if (!hk_tool_trace_read(bytes, len, 0, &t, error)) fail_msg("%s: %s", path, error);
+    if (!hki_trace_read(bytes, len, 0, &t, error)) fail_msg("%s: %s", path, error);
     assert_true(t.events <= most && t.dropped == 0 && (int)t.rank == rank);
     for (size_t i = 0; i < t.events; i++)
-        assert_true(hk_tool_trace_event(bytes, len, i, &out[i]));
+        assert_true(hki_trace_event(bytes, len, i, &out[i]));
     free(bytes);
     return t.events;
 }
@@ -177,10 +178,10 @@ static void set_off(int rank, int64_t by_ns)
     size_t len;
     hk_tool_trace t;
     uint8_t *bytes = file_of(rank, path, &len);
-    assert_true(hk_tool_trace_read(bytes, len, 0, &t, error));
+    assert_true(hki_trace_read(bytes, len, 0, &t, error));
     for (size_t i = 0; i < t.events; i++) {
         hk_tool_event e;
-        assert_true(hk_tool_trace_event(bytes, len, i, &e));
+        assert_true(hki_trace_event(bytes, len, i, &e));
         e.begin_ns += (uint64_t)by_ns;
         e.started_ns += (uint64_t)by_ns;
         e.end_ns += (uint64_t)by_ns;
@@ -235,11 +236,9 @@ static void all_kinds(member *s)
 
 static const hk_tool_event *find(const hk_tool_event *e, size_t n, uint32_t kind, const char *name)
 {
-    hk_tool_op op;
     for (size_t i = 0; i < n; i++) {
         if (e[i].kind != kind) continue;
-        const char *is = kind == HK_EVENT_OPERATION && hk_tool_op_at(e[i].op, &op) ? op.name
-                                                                                   : e[i].name;
+        const char *is = kind == HK_EVENT_OPERATION ? hki_op_name(e[i].op) : e[i].name;
         if (!strcmp(is, name)) return &e[i];
     }
     fail_msg("no event %u '%s'", kind, name);

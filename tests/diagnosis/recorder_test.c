@@ -92,8 +92,7 @@ static void mixed_calls(member *m)
     for (uint32_t i = 0; right && i < f->ncalls; i++) {
         const uint32_t number = 3 * ROUNDS - 1024 + i, round = number / 3 + 1, kind = number % 3;
         const hk_flight_call *call = &f->calls[i];
-        hk_tool_op op;
-        right = hk_tool_op_at(call->signature.op, &op) && !strcmp(op.name, names[m->rank][kind]) &&
+        right = !strcmp(hki_op_name(call->signature.op), names[m->rank][kind]) &&
                 call->status == HK_OK && call->signature.count == (kind == 2 ? 0 : round) &&
                 call->seq == (kind == 1 ? round : 2 * round - !kind);
     }

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "tool.h"
 
+#include "net/transport.h"
 #include "output.h"
 
 #include <stdarg.h>
@@ -38,7 +39,7 @@ long tool_number(struct argp_state *state, const char *option, const char *text,
                  long high)
 {
     uint64_t v = 0;
-    if (!hk_tool_integer(text, (uint64_t)low, (uint64_t)high, &v))
+    if (!hki_parse_integer(text, (uint64_t)low, (uint64_t)high, &v))
         argp_error(state, "%s %s: give a number from %ld to %ld", option, text, low, high);
     return (long)v;
 }
@@ -46,7 +47,7 @@ long tool_number(struct argp_state *state, const char *option, const char *text,
 size_t tool_size(struct argp_state *state, const char *option, const char *text)
 {
     uint64_t v = 0;
-    if (!hk_tool_size(text, &v) || v > SIZE_MAX / 4)
+    if (!hki_parse_size(text, &v) || v > SIZE_MAX / 4)
         argp_error(state, "%s %s: give a size such as 64, 4K, 16M or 1G", option, text);
     return (size_t)v;
 }
@@ -54,7 +55,7 @@ size_t tool_size(struct argp_state *state, const char *option, const char *text)
 double tool_microseconds(struct argp_state *state, const char *option, const char *text)
 {
     double us = 0;
-    if (!hk_tool_duration(text, 1, &us) || us <= 0 || us > 1e9)
+    if (!hki_parse_duration(text, 1, &us) || us <= 0 || us > 1e9)
         argp_error(state, "%s %s: give a number above 0 (microseconds), or a time such as 2ms",
                    option, text);
     return us;
@@ -63,7 +64,7 @@ double tool_microseconds(struct argp_state *state, const char *option, const cha
 double tool_gb_per_s(struct argp_state *state, const char *option, const char *text)
 {
     double rate = 0;
-    if (!hk_tool_real(text, &rate) && hk_tool_bandwidth(text, 1e9, &rate)) rate /= 1e9;
+    if (!hki_parse_real(text, &rate) && hki_parse_bandwidth(text, 1e9, &rate)) rate /= 1e9;
     if (!(rate > 0) || rate > 1e9)
         argp_error(state, "%s %s: give a number above 0 (GB/s), or a rate such as 10gbit", option,
                    text);
@@ -73,7 +74,7 @@ double tool_gb_per_s(struct argp_state *state, const char *option, const char *t
 uint64_t tool_rate(struct argp_state *state, const char *option, const char *text)
 {
     uint64_t rate = 0;
-    if (!hk_tool_rate(text, &rate))
+    if (!hki_parse_rate(text, &rate))
         argp_error(state, "%s %s: give a rate such as 10gbit, 100mbit or 125M", option, text);
     if (!strpbrk(text, "bB")) /* network speeds are usually quoted in bits */
         fprintf(stderr,
@@ -81,12 +82,6 @@ uint64_t tool_rate(struct argp_state *state, const char *option, const char *tex
                 "such as gbit\n",
                 state->name, option, text, (unsigned long long)rate, (double)rate * 8 / 1e9);
     return rate;
-}
-
-bool tool_is_off(const char *text)
-{
-    int on;
-    return hk_tool_switch(text, &on) && !on;
 }
 
 const char *tool_size_text(size_t bytes, char text[32])
@@ -105,7 +100,7 @@ size_t tool_word(struct argp_state *state, const char *option, const char *text,
     char list[400] = "";
     size_t used = 0;
     for (size_t i = 0; i < n; i++) {
-        if (hk_tool_name_is(text, words[i])) return i;
+        if (hki_name_is(text, words[i])) return i;
         if (used < sizeof list)
             used += (size_t)snprintf(list + used, sizeof list - used, "%s%s", i ? ", " : "",
                                      words[i]);
@@ -117,7 +112,7 @@ size_t tool_word(struct argp_state *state, const char *option, const char *text,
 bool tool_op(const char *name, hk_tool_op *op)
 {
     for (size_t i = 0; hk_tool_op_at(i, op); i++)
-        if (op->collective && hk_tool_name_is(name, op->name))
+        if (op->collective && hki_name_is(name, op->name))
             return !strcmp(name, op->name) || access(name, F_OK);
     return false;
 }
@@ -151,10 +146,9 @@ static hk_redop tool_redop(struct argp_state *state, const char *text)
 static const char *tool_transport(struct argp_state *state, const char *text)
 {
     const char *names[16] = {"auto"};
-    hk_tool_transport t;
     size_t n = 1;
-    for (; n < sizeof names / sizeof *names && hk_tool_transport_at(n - 1, &t); n++)
-        names[n] = t.name;
+    for (; n < HKI_COUNT(names) && hki_transports[n - 1]; n++)
+        names[n] = hki_transports[n - 1]->name;
     return names[tool_word(state, "--transport", text, names, n)];
 }
 
@@ -169,18 +163,16 @@ static hk_dtype tool_dtype(struct argp_state *state, const char *text)
 const char *tool_wire(struct argp_state *state, const char *text)
 {
     const char *names[32] = {NULL};
-    hk_tool_wire w;
     size_t n = 0;
-    for (; n < sizeof names / sizeof *names && hk_tool_wire_at(n, &w); n++)
-        names[n] = w.name;
-    return tool_is_off(text) ? NULL : names[tool_word(state, "--wire", text, names, n)];
+    for (; n < HKI_COUNT(names) && hki_codecs[n]; n++)
+        names[n] = hki_codecs[n]->name;
+    return hki_is_off(text) ? NULL : names[tool_word(state, "--wire", text, names, n)];
 }
 
 static void put_operations(FILE *f)
 {
-    hk_tool_op op;
-    for (size_t i = 0; hk_tool_op_at(i, &op); i++)
-        if (op.collective) fprintf(f, "%s%s", i ? " " : "", op.name);
+    for (hki_op op = 0; op < HKI_OPS; op++)
+        if (hki_op_is_collective(op)) fprintf(f, "%s%s", op ? " " : "", hki_op_name(op));
 }
 static void put_types(FILE *f)
 {
@@ -303,12 +295,4 @@ int tool_ascending(const void *a, const void *b)
 {
     const double x = *(const double *)a, y = *(const double *)b;
     return (x > y) - (x < y);
-}
-
-const char *tool_getenv(const char *name)
-{
-    hk_tool_setting setting;
-    for (size_t i = 0; hk_tool_setting_at(i, &setting); i++)
-        if (!strcmp(setting.name, name)) return setting.value;
-    return NULL;
 }

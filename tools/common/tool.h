@@ -1,15 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * What the sub-commands of `hocket` share. A sub-command is one folder that defines
- * `const tool_command tool_command_NAME`, and the build finds it. Tools use the public headers and
- * libc only. */
+ * `const tool_command tool_command_NAME`, and the build finds it. */
 #ifndef HOCKET_TOOL_H
 #define HOCKET_TOOL_H
+
+#include "algo/algo.h"
+#include "base/value.h"
+#include "os/env.h"
+#include "os/os.h"
 
 #include <hocket/hocket.h>
 #include <hocket/unstable/host.h>
 #include <hocket/unstable/plan.h>
-#include <hocket/unstable/settings.h>
 
 #include <argp.h>
 #include <stdbool.h>
@@ -89,9 +92,6 @@ double tool_microseconds(struct argp_state *, const char *option, const char *te
 double tool_gb_per_s(struct argp_state *, const char *option, const char *text);
 /* Parses a rate with a unit, or in bytes per second. Returns bytes per second. */
 uint64_t tool_rate(struct argp_state *, const char *option, const char *text);
-bool tool_is_off(const char *text);
-/* Returns one of hocket's variables as the library reads it, or NULL if it is unset or empty. */
-const char *tool_getenv(const char *name);
 /* Index of text in words[0..n). */
 size_t tool_word(struct argp_state *, const char *option, const char *text,
                  const char *const *words, size_t n);

@@ -2,8 +2,9 @@
  * Reads what a rank can find out alone: CPUs, quota, limits, interfaces and RDMA ports. */
 #include "doctor.h"
 
+#include "common/rdma.h"
+
 #include <hocket/unstable/cpus.h>
-#include <hocket/unstable/rdma.h>
 
 #include <linux/capability.h>
 #include <stdlib.h>
@@ -81,15 +82,21 @@ static bool may_lock_anything(void)
 
 /* ---- Networks */
 
-static void take_rdma_port(const hk_tool_rdma_port *port, void *arg)
+static void read_rdma_ports(doctor_facts *facts)
 {
-    doctor_facts *facts = arg;
-    doctor_rdma_port own = {.mb_per_s = port->mb_per_s, .numa_node = port->numa_node};
-    snprintf(own.name, sizeof own.name, "%.20s:%d", port->device, port->number & 255);
-    const bool software = !strncmp(port->device, "rxe", 3); /* no faster than TCP */
-    if (port->selected) facts->selected_port = own;
-    if (port->active && !software && own.mb_per_s > facts->fastest_port.mb_per_s)
-        facts->fastest_port = own;
+    tool_rdma_ports ports;
+    tool_rdma_list(&ports);
+    for (size_t i = 0; i < ports.n; i++) {
+        const hki_ib_port *port = &ports.at[i];
+        doctor_rdma_port own = {.mb_per_s = port->mb_per_s, .numa_node = port->numa_node};
+        snprintf(own.name, sizeof own.name, "%.20s:%d", port->device, port->number);
+        const bool software = !strncmp(port->device, "rxe", 3); /* no faster than TCP */
+        if (port == ports.selected) facts->selected_port = own;
+        if (port->attr.state == HKI_IBV_PORT_ACTIVE && !software &&
+            own.mb_per_s > facts->fastest_port.mb_per_s)
+            facts->fastest_port = own;
+    }
+    hki_free(ports.at);
 }
 
 static bool file_starts_with(const char *path, const char *text)
@@ -115,5 +122,5 @@ void doctor_read_facts(doctor_facts *facts)
     facts->address_bytes = limit_of(RLIMIT_AS, false);
     facts->locked_bytes = may_lock_anything() ? UINT64_MAX : limit_of(RLIMIT_MEMLOCK, false);
     hk_tool_networks(facts->networks, DOCTOR_NETWORKS);
-    hk_tool_rdma_ports(take_rdma_port, facts, (char[HK_TOOL_TEXT]){0});
+    read_rdma_ports(facts);
 }

@@ -3,6 +3,8 @@
  * its own communicator, so a failure does not spoil the next one. */
 #include "doctor.h"
 
+#include "comm/link_update.h"
+
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -72,7 +74,8 @@ static hk_comm *create(doctor_job *job, bool measure, doctor_result *own)
     setenv("HOCKET_TUNE", measure ? "" : "off", 1); /* never the rates of a tune file */
     if (hk_tool_bootstrap_comm(job->bootstrap, &comm, &config))
         note_error(own, hk_last_error(NULL), begin_ns);
-    if (comm && measure) hk_tool_links_measure(comm, true);
+    if (comm && measure && !hki_comm_usable(comm))
+        hki_link_update_now(comm, comm->settings.timeout_us, true);
     if (comm) hk_tool_routes_read(comm, &own->routes);
     if (comm && !job->cipher) job->cipher = hk_tool_cipher(comm);
     return comm;
@@ -333,7 +336,7 @@ void doctor_probe(doctor_job *job)
     setenv("HOCKET_SOCKET_IFNAME", "", 0);
     setenv("HOCKET_SECURITY", "", 0);
     setenv("HOCKET_LOSSLESS", "off", 1); /* only full packets show a wrong MTU */
-    const char *user_filter = tool_getenv("HOCKET_SOCKET_IFNAME");
+    const char *user_filter = hki_env("HOCKET_SOCKET_IFNAME");
     job->cpu_wait_percent = 99;
     if (!connects(job, CONNECT_US, job->results) || job->nhosts < 2 || job->facts->process.rdma)
         return;

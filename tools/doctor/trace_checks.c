@@ -87,7 +87,7 @@ static trace_gradients gradients_of(const trace_step *step)
     size_t blocking = 0;
     for (const trace_collective *at = step->first; at < step->first + step->n; at++) {
         const hk_tool_event *e = at->uses->event;
-        g.consecutive &= at->gradient ? !strcmp(trace_op_name(e->op), "all_reduce") : !g.count;
+        g.consecutive &= at->gradient ? !strcmp(hki_op_name(e->op), "all_reduce") : !g.count;
         if (!at->gradient) continue;
         if (g.count++) g.between_ns += at->entry_ns - trace_resume_ns(at - 1, at[-1].entry_ns);
         g.bytes += (double)e->bytes;
@@ -336,7 +336,7 @@ static void check_topology(trace_checker *c, const char *name)
     checklist_item *item = checklist_add(
         c->list, name, CHECKLIST_OK,
         "%s ran as %s on %u hosts, with %.2f times the %slink traffic of the default, %s",
-        trace_op_name(e->op), ran.algorithm, c->network.hosts,
+        hki_op_name(e->op), ran.algorithm, c->network.hosts,
         best.traffic > 0 ? ran.traffic / best.traffic : 1, c->network.is_uplink_bound ? "up" : "",
         best.algorithm);
     if (!judge(item, gain_of(c, (trace_change){.choice = TRACE_DEFAULT}), WORTHWHILE)) return;
@@ -358,7 +358,7 @@ static void check_sites(trace_checker *c)
     checklist_item *item = checklist_add(
         &c->settings, "sites", CHECKLIST_OK,
         "%u sites were detected but not declared, so %s has %.2f times the uplink traffic",
-        c->network.sites, trace_op_name(e->op), declared > 0 ? detected / declared : 1);
+        c->network.sites, hki_op_name(e->op), declared > 0 ? detected / declared : 1);
     const trace_gain gain = gain_of(c, (trace_change){.choice = TRACE_DECLARED});
     const trace_gain base = gain_of(c, (trace_change){.choice = TRACE_DEFAULT});
     if (!judge(item, gain_over(gain, base), WORTHWHILE)) return;
@@ -431,12 +431,10 @@ static void check_compression(trace_checker *c, const char *name)
         return;
     const hk_tool_event *e = c->gradients.largest;
     const char *codec = trace_codec(e);
-    hk_tool_type type;
-    hk_tool_type_at(e->dtype, &type);
-    checklist_item *item = checklist_add(c->list, name, CHECKLIST_OK,
-                                         "gradients are sent as %s, at %.3g Gbit/s per %s",
-                                         codec ? codec : type.name, 8 / c->network.byte_ns,
-                                         c->network.is_uplink_bound ? "uplink" : "host");
+    checklist_item *item = checklist_add(
+        c->list, name, CHECKLIST_OK, "gradients are sent as %s, at %.3g Gbit/s per %s",
+        codec ? codec : hk_dtype_name(e->dtype), 8 / c->network.byte_ns,
+        c->network.is_uplink_bound ? "uplink" : "host");
     if (codec || (e->dtype != HK_F32 && e->dtype != HK_F16 && e->dtype != HK_BF16)) return;
     const trace_gain fp8 = gain_of(c, (trace_change){.wire = "fp8"});
     const trace_gain half = e->dtype == HK_F32 ? gain_of(c, (trace_change){.wire = "bf16"})

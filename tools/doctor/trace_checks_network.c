@@ -96,12 +96,10 @@ static double recorded_lossless_shrink(const trace_job *job)
 
 /* ---- Routes */
 
-static double shrink_of(const char *codec, hk_dtype dtype)
+static double shrink_of(const char *wire, hk_dtype dtype)
 {
-    hk_tool_wire wire;
-    for (size_t i = 0; codec && hk_tool_wire_at(i, &wire); i++)
-        if (!strcmp(wire.name, codec)) return wire.bits / (8 * (double)hk_dtype_size(dtype));
-    return 1;
+    const hki_codec *codec = wire ? hki_codec_find(wire) : NULL;
+    return codec ? hki_codec_bits(codec) / (8 * (double)hk_dtype_size(dtype)) : 1;
 }
 
 /* Returns false if the algorithm cannot do the call. */

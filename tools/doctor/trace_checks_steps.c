@@ -93,11 +93,9 @@ static void list_collectives(const trace_job *job, trace_steps *s)
 
 static bool reduces_floats(const trace_collective *c)
 {
-    hk_tool_op op;
-    hk_tool_type type;
     const hk_tool_event *e = c->uses->event;
-    return hk_tool_op_at(e->op, &op) && op.reduces == HK_TOOL_ALL && !op.rooted &&
-           hk_tool_type_at(e->dtype, &type) && type.mantissa;
+    return hki_op_is_collective(e->op) && hki_ops[e->op].reduces == HKI_ALL_RANKS &&
+           !hki_op_rooted(e->op) && hki_dtype_is_float(e->dtype);
 }
 
 static bool is_large_reduction(const trace_collective *c)

@@ -1,9 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket info: prints what this build can do and what this machine has, from the tables that the
  * library itself uses. */
+#include "base/status.h"
+#include "comm/tuned.h"
 #include "common/output.h"
 #include "common/rdma.h"
 #include "common/tool.h"
+#include "kern/copy_profile.h"
+#include "kern/kern.h"
+#include "os/text_file.h"
+#include "secure/libcrypto.h"
 
 #include <errno.h>
 #include <inttypes.h>
@@ -19,14 +25,14 @@
 
 static void algos(void)
 {
-    static const char *const labels[] = {"", " [reduces once]", " [reduces twice]"};
-    hk_tool_algo a;
-    const char *op = "";
-    for (size_t i = 0; hk_tool_algo_at(i, &a); i++) {
-        if (strcmp(op, a.op)) printf("%s%s\n", i ? "\n" : "", a.op);
-        op = a.op;
-        printf("  %-20s %s%s%s\n", a.name, a.summary, a.rank_order ? " [rank order]" : "",
-               labels[a.roundings]);
+    HKI_EACH_COLLECTIVE (op) {
+        printf("%s%s\n", op ? "\n" : "", hki_op_name(op));
+        HKI_EACH_ALGO (a, op)
+            printf("  %-20s %s%s%s\n", a->name, a->summary,
+                   a->traits & HKI_RANK_ORDER ? " [rank order]" : "",
+                   a->traits & HKI_REDUCES_ONCE    ? " [reduces once]"
+                   : a->traits & HKI_REDUCES_TWICE ? " [reduces twice]"
+                                                   : "");
     }
     puts("\n[rank order]  combines neighboring ranks from left to right: right for reductions that "
          "do not commute\n"
@@ -39,44 +45,40 @@ static void algos(void)
 
 static void types(void)
 {
-    hk_tool_type t;
     puts("type   bits  reductions");
-    for (size_t i = 0; hk_tool_type_at(i, &t); i++) {
-        printf("%-6s %4d ", t.name, t.bits);
+    for (hk_dtype t = 0; t < HK_DTYPES; t++) {
+        printf("%-6s %4zu ", hk_dtype_name(t), 8 * hk_dtype_size(t));
         for (int op = 0; op < HK_REDOPS; op++)
-            if (hk_tool_reduces((hk_dtype)i, HK_REDOP(op)))
-                printf(" %s", hk_redop_name(HK_REDOP(op)));
+            if (hk_tool_reduces(t, HK_REDOP(op))) printf(" %s", hk_redop_name(HK_REDOP(op)));
         puts("");
     }
 }
 
 static void transports(void)
 {
-    hk_tool_transport t;
-    for (size_t i = 0; hk_tool_transport_at(i, &t); i++)
-        printf("  %-6s %s\n", t.name, t.summary);
-}
-
-static void rdma_port(const hk_tool_rdma_port *port, void *arg)
-{
-    char text[TOOL_RDMA_TEXT];
-    tool_rdma_text(port, text);
-    output_line(stdout, "  %s%s", text, port->selected ? ", selected" : "");
+    for (const hki_transport *const *t = hki_transports; *t; t++)
+        printf("  %-6s %s\n", (*t)->name, (*t)->summary);
 }
 
 static void rdma(void)
 {
-    char error[HK_TOOL_TEXT];
-    if (!hk_tool_rdma_ports(rdma_port, NULL, error)) output_line(stdout, "  %s", error);
+    tool_rdma_ports ports;
+    char text[TOOL_RDMA_TEXT];
+    tool_rdma_list(&ports);
+    for (size_t i = 0; i < ports.n; i++) {
+        tool_rdma_text(&ports.at[i], text);
+        output_line(stdout, "  %s%s", text, &ports.at[i] == ports.selected ? ", selected" : "");
+    }
+    if (!ports.selected) output_line(stdout, "  %s", ports.error);
+    hki_free(ports.at);
 }
 
 static void wire(void)
 {
-    hk_tool_wire w;
     puts("format  bits/value  error of a sum");
-    for (size_t i = 0; hk_tool_wire_at(i, &w); i++)
-        printf("%-7s %10.2f  %14.4f  %s%s\n", w.name, w.bits, w.error, w.summary,
-               w.feedback ? " [needs feedback]" : "");
+    for (const hki_codec *const *c = hki_codecs; *c; c++)
+        printf("%-7s %10.2f  %14.4f  %s%s\n", (*c)->name, hki_codec_bits(*c), (*c)->error,
+               (*c)->summary, (*c)->feedback ? " [needs feedback]" : "");
     puts("\n[needs feedback]  what it loses has to be added to the next values: "
          "hk_options.residual, or "
          "the hooks of hocket.torch\n"
@@ -87,70 +89,74 @@ static void wire(void)
 
 static void kernels(void)
 {
-    hk_tool_kernel k;
-    for (size_t i = 0; hk_tool_kernel_at(i, &k); i++)
-        printf("  %-8s %s\n", k.name,
-               k.in_use   ? "in use"
-               : k.usable ? "this CPU has it"
-                          : "this CPU does not have it");
+    hki_kern_init(hki_env("HOCKET_ISA"));
+    for (const hki_isa *const *isa = hki_isas; *isa; isa++)
+        printf("  %-8s %s\n", (*isa)->name,
+               (*isa)->name == hki_kern_isa() ? "in use"
+               : (*isa)->usable()             ? "this CPU has it"
+                                              : "this CPU does not have it");
     puts("HOCKET_ISA chooses another.\n\ncopy profiles");
-    hk_tool_copy_profile p;
-    bool is_known = false;
-    for (size_t i = 0; hk_tool_copy_profile_at(i, &p); i++) {
-        printf("  %-8s %smeasured on %s\n", p.name, p.in_use ? "in use; " : "", p.measured_on);
-        is_known |= p.in_use;
-    }
+    const bool is_known = hki_copy_profile_select(hki_env_text("HOCKET_COPY_PROFILE", NULL));
+    for (const hki_copy_profile *p = hki_copy_profiles; p->name; p++)
+        printf("  %-8s %smeasured on %s\n", p->name,
+               is_known && p == hki_copy_profile_in_use() ? "in use; " : "", p->measured_on);
     puts(is_known ? "HOCKET_COPY_PROFILE chooses another, and `hocket tune` times them."
                   : "HOCKET_COPY_PROFILE names none of these: correct or unset it.");
 }
 
 static void env(void)
 {
-    hk_tool_setting k;
-    for (size_t i = 0; hk_tool_setting_at(i, &k); i++) {
-        output_line(stdout, "%s%s%s", k.name, k.value ? "=" : "", k.value ? k.value : "");
-        printf("  %s\n  values: %s\n", k.meaning, k.values);
-        hk_tool_setting_details d;
-        hk_tool_setting_details_at(i, &d);
-        if (d.default_value) printf("  default: %s\n", d.default_value);
-        if (!d.default_value) printf("  by default: unset\n");
-        if (d.field) printf("  overridden by: hk_config.%s\n", d.field);
-        printf("  ranks must agree: %s\n", d.must_agree ? "yes" : "no");
+    const hki_setting *s;
+    for (size_t i = 0; (s = hki_setting_at(i)); i++) {
+        const char *value = hki_env(s->name);
+        output_line(stdout, "%s%s%s", s->name, value ? "=" : "", value ? value : "");
+        printf("  %s\n  values: %s\n", s->help, hki_setting_values(s));
+        if (s->default_value) printf("  default: %s\n", s->default_value);
+        if (!s->default_value) printf("  by default: unset\n");
+        if (s->field) printf("  overridden by: hk_config.%s\n", s->field);
+        printf("  ranks must agree: %s\n", s->must_agree ? "yes" : "no");
     }
 }
 
 static void tuned_choices(const char *path, const char *origin)
 {
-    hk_tool_tuned c;
-    char why[HK_TOOL_TEXT];
-    size_t n = 0;
-    for (; hk_tool_tuned_at(path, n, &c, why); n++) {
-        if (!n) output_line(stdout, "algorithms, %s", origin);
-        if (!n)
-            printf("  %-14s %5s  %-6s  %21s  algorithm\n", "operation", "ranks", "CPUs", "bytes");
-        printf("  %-14s %5u  %-6s  %10" PRIu64 "-%-10" PRIu64 "  %s\n", c.op, c.ranks,
-               c.oversubscribed ? "shared" : "own", c.from, c.to, c.algorithm);
+    const hki_tuned_machine machine = hki_this_machine();
+    hki_tuned t = {0};
+    char *text;
+    const char *why = hki_text_file_read(path, &text) == -ENOENT ? NULL : "cannot be read";
+    if (text) why = hki_tuned_read(&t, text, &machine);
+    hki_free(text);
+    if (t.n) {
+        output_line(stdout, "algorithms, %s", origin);
+        printf("  %-14s %5s  %-6s  %21s  algorithm\n", "operation", "ranks", "CPUs", "bytes");
     }
-    if (*why)
+    for (const hk_tool_tuned *c = t.choice; c < t.choice + t.n; c++)
+        printf("  %-14s %5u  %-6s  %10" PRIu64 "-%-10" PRIu64 "  %s\n", c->op, c->ranks,
+               c->oversubscribed ? "shared" : "own", c->from, c->to, c->algorithm);
+    if (why)
         output_line(stdout, "algorithms: built in, as %s %s", path, why);
     else
-        printf(n ? "  all others: built in\n" : "algorithms: built in\n");
+        puts(t.n ? "  all others: built in" : "algorithms: built in");
 }
 
-/* `arg` points to the origin, which is printed once and then cleared. */
-static void link_rate(const char *host, uint32_t mb_per_s, void *arg)
+static void tuned_links(const char *origin)
 {
-    char *origin = arg;
-    if (*origin) output_line(stdout, "links between hosts, %s", origin);
-    output_line(stdout, "  %-14s %u MB/s", host, mb_per_s);
-    *origin = 0;
+    size_t n = 0;
+    char *text = hki_tuned_links_text();
+    for (hki_tuned_reader r = {.next = text}; text && hki_tuned_next(&r);) {
+        if (r.kind != HKI_TUNED_LINK) continue;
+        if (!n++) output_line(stdout, "links between hosts, %s", origin);
+        output_line(stdout, "  %-14s %u MB/s", r.link.host, r.link.mb_per_s);
+    }
+    hki_free(text);
+    if (!n) puts("links between hosts: measured when ranks meet");
 }
 
 static void tune(void)
 {
     char path[4096], date[32], origin[sizeof path + sizeof date + 8];
     struct stat s;
-    if (!hk_tool_tuned_file(path)) {
+    if (!hki_tuned_path(path)) {
         puts("algorithms: built in\nlinks between hosts: all count as equally fast");
         return;
     }
@@ -159,20 +165,20 @@ static void tune(void)
     strftime(date, sizeof date, "%Y-%m-%d %H:%M", localtime(&s.st_mtime));
     snprintf(origin, sizeof origin, "from %s, %s", path, date);
     tuned_choices(path, origin);
-    hk_tool_tuned_links(link_rate, origin);
-    if (*origin) puts("links between hosts: measured when ranks meet");
+    tuned_links(origin);
 }
 
 static void errors(void)
 {
-    hk_tool_status s;
-    for (size_t i = 0; hk_tool_status_at(i, &s); i++) {
-        printf("%-16s %4d  %s\n", s.name, (int)s.status, s.meaning);
-        if (*s.cause) printf("  cause:  %s\n", s.cause);
-        if (*s.remedy) printf("  remedy: %s\n", s.remedy);
-        if (!s.status) continue;
+    size_t n;
+    const hki_status_info *table = hki_status_table(&n);
+    for (const hki_status_info *s = table; s < table + n; s++) {
+        printf("%-16s %4d  %s\n", s->name, (int)s->status, s->meaning);
+        if (*s->cause) printf("  cause:  %s\n", s->cause);
+        if (*s->remedy) printf("  remedy: %s\n", s->remedy);
+        if (!s->status) continue;
         printf("  after:  the communicator is %s\n",
-               hk_breaks(s.status) ? "unusable: destroy it" : "still usable");
+               hk_breaks(s->status) ? "unusable: destroy it" : "still usable");
     }
 }
 
@@ -213,19 +219,19 @@ static void machine(void)
 {
     char host[256] = "?";
     cpu_set_t set;
-    hk_tool_setting k;
+    const hki_setting *s;
     bool any = false;
     gethostname(host, sizeof host - 1);
     printf("hocket      %d.%d.%d\n", HK_VERSION_MAJOR, HK_VERSION_MINOR, HK_VERSION_PATCH);
     output_line(stdout, "host        %s", host);
-    printf("CPUs        %d usable (affinity and quota)", hk_tool_cpus());
+    printf("CPUs        %d usable (affinity and quota)", (int)hki_cpus());
     if (!sched_getaffinity(0, sizeof set, &set)) printf(", %d allowed", CPU_COUNT(&set));
     printf(", %ld online\n", sysconf(_SC_NPROCESSORS_ONLN));
     printf("memory      %.1f GiB\n",
            (double)sysconf(_SC_PHYS_PAGES) * (double)sysconf(_SC_PAGESIZE) / (1 << 30));
-    const char *crypto = hk_tool_libcrypto();
-    printf("libcrypto   %s\n",
-           crypto ? crypto : "not found: see docs/reference/launchers.md#secret");
+    printf("libcrypto   %s\n", hki_crypto_load()
+                                   ? hki_crypto_version()
+                                   : "not found: see docs/reference/launchers.md#secret");
     printf("NVTX ranges %s\n", HOCKET_NVTX ? "built in" : "not built in: see docs/install.md");
     printf("USDT probes %s\n", HOCKET_USDT ? "built in" : "not built in: see docs/install.md");
     single_copy();
@@ -236,9 +242,9 @@ static void machine(void)
     puts("\nRDMA ports");
     rdma();
     puts("\nset in the environment");
-    for (size_t i = 0; hk_tool_setting_at(i, &k); i++)
-        if (k.value) {
-            output_line(stdout, "  %s=%s", k.name, k.value);
+    for (size_t i = 0; (s = hki_setting_at(i)); i++)
+        if (hki_env(s->name)) {
+            output_line(stdout, "  %s=%s", s->name, hki_env(s->name));
             any = true;
         }
     if (!any) puts("  nothing; `hocket info env` lists all variables");

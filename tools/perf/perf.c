@@ -68,7 +68,7 @@ static void check(struct argp_state *state)
 
 static void take_factor(struct argp_state *state, char *text)
 {
-    if (!hk_tool_real(text, &given.factor) || !(given.factor > 1))
+    if (!hki_parse_real(text, &given.factor) || !(given.factor > 1))
         argp_error(state, "-f %s: give a number above 1, such as 2 or 1.25", text);
 }
 

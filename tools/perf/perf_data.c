@@ -11,9 +11,10 @@
 
 /* ---- Numbers as elements */
 
-/* x >= 0 as a floating-point number of so many bits, rounded to nearest even. */
-static uint64_t float_bits(double x, int bits, int mantissa)
+/* x >= 0 as a floating-point number of this type, rounded to nearest even. */
+static uint64_t float_bits(double x, hk_dtype t)
 {
+    const int bits = 8 * (int)hk_dtype_size(t), mantissa = (int)hki_dtype_mantissa(t);
     const int bias = (1 << (bits - mantissa - 2)) - 1;
     const uint64_t one = (uint64_t)1 << mantissa;
     int e = x > 0 ? ilogb(x) : 1 - bias;
@@ -24,8 +25,9 @@ static uint64_t float_bits(double x, int bits, int mantissa)
 }
 
 /* The number that bits of such a type stand for. */
-static double float_value(uint64_t b, int bits, int mantissa)
+static double float_value(uint64_t b, hk_dtype t)
 {
+    const int bits = 8 * (int)hk_dtype_size(t), mantissa = (int)hki_dtype_mantissa(t);
     const int bias = (1 << (bits - mantissa - 2)) - 1;
     const uint64_t one = (uint64_t)1 << mantissa, rest = b & ((one << (bits - mantissa - 1)) - 1);
     const int e = (int)(rest >> mantissa);
@@ -42,9 +44,8 @@ static void store_bits(hk_dtype t, void *at, uint64_t v) { memcpy(at, &v, hk_dty
 /* The type has every integer up to this one; more than 256 are not needed. */
 static unsigned exact(hk_dtype dtype)
 {
-    hk_tool_type type = {0};
-    hk_tool_type_at(dtype, &type);
-    return type.mantissa && type.mantissa < 7 ? 2u << type.mantissa : 256;
+    const unsigned mantissa = hki_dtype_mantissa(dtype);
+    return mantissa && mantissa < 7 ? 2u << mantissa : 256;
 }
 
 static unsigned value(const perf_run *r, int rank, size_t i)
@@ -107,11 +108,9 @@ static double combine_floats(const perf_run *r, size_t i)
 static void element(const perf_run *r, int source, size_t i, void *at)
 {
     const hk_dtype t = r->o->dtype;
-    hk_tool_type type = {0};
-    hk_tool_type_at(t, &type);
-    if (type.mantissa) {
+    if (hki_dtype_is_float(t)) {
         const double v = source == PERF_REDUCED ? combine_floats(r, i) : value(r, source, i);
-        store_bits(t, at, float_bits(v, type.bits, type.mantissa));
+        store_bits(t, at, float_bits(v, t));
     } else {
         store_bits(t, at, source == PERF_REDUCED ? combine_integers(r, i) : value(r, source, i));
     }
@@ -144,21 +143,16 @@ static bool near(const perf_run *r, const char *buf, const char *want, size_t pe
 {
     const size_t size = hk_dtype_size(r->o->dtype);
     double lost = 0, all = 0;
-    hk_tool_type type = {0};
-    hk_tool_wire w = {0};
-    hk_tool_type_at(r->o->dtype, &type);
-    for (size_t i = 0; hk_tool_wire_at(i, &w) && strcmp(w.name, r->o->options.wire); i++)
-        continue;
+    const double error = hki_codec_find(r->o->options.wire)->error;
     for (size_t k = 0; k < count; k++) {
         uint64_t got = 0, wanted = 0;
         memcpy(&got, buf + k * size, size);
         memcpy(&wanted, want + k % period * size, size);
-        const double v = float_value(wanted, type.bits, type.mantissa),
-                     off = float_value(got, type.bits, type.mantissa) - v;
+        const double v = float_value(wanted, r->o->dtype), off = float_value(got, r->o->dtype) - v;
         lost += off * off;
         all += v * v;
     }
-    return lost <= 4 * w.error * w.error * all;
+    return lost <= 4 * error * error * all;
 }
 
 uint64_t perf_wrong(const perf_run *r, const void *buf, int source, size_t first, size_t count)

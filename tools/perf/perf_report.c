@@ -3,6 +3,7 @@
 #include "perf.h"
 
 #include "common/output.h"
+#include "net/transport.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -15,10 +16,9 @@ static bool is_init(const perf_run *r) { return !strcmp(r->o->name, "init"); }
 
 static const char *transport_of(const perf_options *o)
 {
-    const char *name = o->transport ? o->transport : tool_getenv("HOCKET_TRANSPORT");
-    hk_tool_transport t;
-    for (size_t i = 0; name && hk_tool_transport_at(i, &t); i++)
-        if (hk_tool_name_is(name, t.name)) return t.name;
+    const char *name = o->transport ? o->transport : hki_env("HOCKET_TRANSPORT");
+    for (const hki_transport *const *t = hki_transports; name && *t; t++)
+        if (hki_name_is(name, (*t)->name)) return (*t)->name;
     return "auto";
 }
 

@@ -118,7 +118,7 @@ launch_cpus *launch_cpus_new(int ranks, bool bound)
         cores = cut_into_cores(c);
     else if (bound)
         cut_into_threads(c);
-    const int within_quota = hk_tool_cpus() / ranks;
+    const int within_quota = (int)hki_cpus() / ranks;
     c->threads = c->ncpus && cores < within_quota ? cores : within_quota;
     return c;
 }

@@ -14,9 +14,9 @@
 
 const char *launch_join_dir_given(void)
 {
-    const char *dir = tool_getenv("HOCKET_JOIN_DIR");
-    if (!dir || !*dir || tool_is_off(dir)) return NULL;
-    return tool_getenv("HOCKET_LAUNCH") && strstr(dir, PREFIX) ? NULL : dir; /* an outer job's */
+    const char *dir = hki_env("HOCKET_JOIN_DIR");
+    if (!dir || !*dir || hki_is_off(dir)) return NULL;
+    return hki_env("HOCKET_LAUNCH") && strstr(dir, PREFIX) ? NULL : dir; /* an outer job's */
 }
 
 bool launch_join_dir_create(launch_job *j)

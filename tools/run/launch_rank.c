@@ -35,7 +35,7 @@ static void set_rendezvous_address(const launch_job *j)
         setenv("HOCKET_PORT", j->o->port, 1);
         setenv("HOCKET_COMMAND", j->o->fingerprint, 1);
     } else {
-        const char *name = tool_getenv("HOCKET_JOB");
+        const char *name = hki_env("HOCKET_JOB");
         char job[100];
         snprintf(job, sizeof job, "%s%.63s", j->id, name ? name : "");
         setenv("HOCKET_JOB", job, 1);
@@ -60,7 +60,7 @@ static void set_join_variables(const launch_job *j, int i)
 static void set_environment(const launch_job *j, int i)
 {
     /* The user's HOCKET_JOB holds across machines, but not one that an outer launcher generated. */
-    const char *job = tool_getenv("HOCKET_JOB"), *outer = tool_getenv("HOCKET_LAUNCH");
+    const char *job = hki_env("HOCKET_JOB"), *outer = hki_env("HOCKET_LAUNCH");
     if (job && outer && strstr(job, outer) == job) unsetenv("HOCKET_JOB");
     set_join_variables(j, i);
     setenv("HOCKET_LAUNCH", j->id, 1);
@@ -109,7 +109,7 @@ static void set_streams(int i, const int out[2])
 /* As execvp, but a Python file that is no program by itself gets an interpreter, as in torchrun. */
 static void execute(char *const *argv)
 {
-    const char *chosen = tool_getenv("HOCKET_PYTHON"), *suffix = strrchr(argv[0], '.');
+    const char *chosen = hki_env("HOCKET_PYTHON"), *suffix = strrchr(argv[0], '.');
     char python[PATH_MAX];
     snprintf(python, sizeof python, "%s", chosen && *chosen ? chosen : "python3");
     unsetenv("HOCKET_PYTHON"); /* a rank may start the command of another environment */

@@ -104,11 +104,10 @@ static void print_operation(const status_row *r, uint64_t now_us, FILE *to)
     static const char *const states[] = {"in its own code", "running", "waiting"};
     const hk_status_entry *s = &r->status;
     const bool waits = s->state == HK_STATUS_WAITING;
-    hk_tool_op op = {.name = "?"};
     char what[96], count[24] = "", step[32] = "-", peer[16] = "-", time[32] = "-";
-    hk_tool_op_at(s->op, &op);
-    if (!op.has_counts) snprintf(count, sizeof count, "[%llu]", (unsigned long long)s->count);
-    snprintf(what, sizeof what, "%s #%llu %s%s", op.name, (unsigned long long)s->seq,
+    if (s->op >= HKI_OPS || !hki_op_has_counts(s->op))
+        snprintf(count, sizeof count, "[%llu]", (unsigned long long)s->count);
+    snprintf(what, sizeof what, "%s #%llu %s%s", hki_op_name(s->op), (unsigned long long)s->seq,
              hk_dtype_name((hk_dtype)s->dtype), count);
     if (waits) snprintf(step, sizeof step, "%u of %u", s->step, s->steps);
     if (waits && s->waiting_for_job_rank != HK_STATUS_NO_RANK)

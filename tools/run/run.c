@@ -61,20 +61,20 @@ static void check(struct argp_state *state)
 static void take_timeout(struct argp_state *state, char *text)
 {
     given.timeout_us = 0;
-    if (hk_tool_time(text, &given.timeout_us) ? given.timeout_us > 0 : tool_is_off(text)) return;
+    if (hki_parse_time(text, &given.timeout_us) ? given.timeout_us > 0 : hki_is_off(text)) return;
     argp_error(state, "--timeout %s: give a time such as 30, 300ms or 5min", text);
 }
 
 static void take_bind(struct argp_state *state, char *text)
 {
     static const char *const binds[] = {"core", "none"};
-    given.unbound = tool_is_off(text) || tool_word(state, "--bind", text, binds, 2) == 1;
+    given.unbound = hki_is_off(text) || tool_word(state, "--bind", text, binds, 2) == 1;
 }
 
 static void take_pace(struct argp_state *state, char *text)
 {
     uint64_t rate;
-    if (!tool_is_off(text) && !hk_tool_rate(text, &rate))
+    if (!hki_is_off(text) && !hki_parse_rate(text, &rate))
         argp_error(state, "--pace %s: give a rate such as 1gbit, 100mbit or 125M", text);
     given.pace = text;
 }

@@ -44,12 +44,12 @@ static void take_network(struct argp_state *state, char *text)
     char copy[128], *rest = copy;
     uint64_t hosts = 0, uplinks = 0;
     c->hosts_per_switch = c->uplinks = 0;
-    if (hk_tool_name_is(text, "star")) return;
+    if (hki_name_is(text, "star")) return;
     snprintf(copy, sizeof copy, "%s", text);
     const char *shape = strsep(&rest, ":"), *size = strsep(&rest, ":");
-    if (!hk_tool_name_is(shape, "fat-tree") || !size ||
-        !hk_tool_integer(size, 2, UINT32_MAX, &hosts) ||
-        !hk_tool_integer(rest && *rest ? rest : size, 1, hosts, &uplinks))
+    if (!hki_name_is(shape, "fat-tree") || !size ||
+        !hki_parse_integer(size, 2, UINT32_MAX, &hosts) ||
+        !hki_parse_integer(rest && *rest ? rest : size, 1, hosts, &uplinks))
         argp_error(state, "--network %s: give star, fat-tree:32 or fat-tree:32:8", text);
     c->hosts_per_switch = (uint32_t)hosts;
     c->uplinks = (uint32_t)uplinks;

@@ -3,6 +3,7 @@
  * hocket topo: draws this machine, and the hosts of a job. */
 #include "devices.h"
 
+#include "comm/tuned.h"
 #include "common/input.h"
 #include "common/rdma.h"
 
@@ -107,14 +108,14 @@ static topo_node *add_host(topo_node *root, const char *name)
 /* A job may take a higher level of Slurm's topology than the lowest, which this shows. */
 static void add_own_site(topo_node *root)
 {
-    const char *name = tool_getenv("HOCKET_SITE"), *address = getenv("SLURM_TOPOLOGY_ADDR"),
+    const char *name = hki_env("HOCKET_SITE"), *address = getenv("SLURM_TOPOLOGY_ADDR"),
                *pattern = getenv("SLURM_TOPOLOGY_ADDR_PATTERN"), *node = address;
     topo_node site = {.kind = HOST};
-    if (name && tool_is_off(name)) return;
+    if (name && hki_is_off(name)) return;
     /* A node's name may have dots, so the pattern tells how many switches precede it. */
     for (; node && pattern && (pattern = strchr(pattern, '.')); pattern++)
         if ((node = strchr(node, '.'))) node++;
-    if (name && !hk_tool_name_is(name, "auto"))
+    if (name && !hki_name_is(name, "auto"))
         append(&site, "site %s (HOCKET_SITE)", name);
     else if (node && node > address)
         append(&site, "site %.*s (SLURM_TOPOLOGY_ADDR)", (int)(node - address) - 1, address);
@@ -160,20 +161,30 @@ static int add_ranks(topo_node *root, bool *has_sites)
 }
 
 /* The rates that were measured when ranks met. */
-static void add_link(const char *host, uint32_t mb_per_s, void *root)
+static void add_links(topo_node *root)
 {
-    append(add_host(root, host), ", link %u MB/s", mb_per_s);
+    char *text = hki_tuned_links_text();
+    for (hki_tuned_reader r = {.next = text}; text && hki_tuned_next(&r);)
+        if (r.kind == HKI_TUNED_LINK)
+            append(add_host(root, r.link.host), ", link %u MB/s", r.link.mb_per_s);
+    hki_free(text);
 }
 
-static void add_rdma_port(const hk_tool_rdma_port *port, void *root)
+static void add_rdma_ports(topo_node *root)
 {
-    topo_node *machine = ((topo_node *)root)->child, node = {.kind = NETWORK};
-    char text[TOOL_RDMA_TEXT];
+    tool_rdma_ports ports;
+    topo_node *machine = root->child;
     while (machine && machine->kind != GROUP)
         machine = machine->next;
-    tool_rdma_text(port, text);
-    append(&node, "RDMA %s", text);
-    add(machine ? machine : root, node);
+    tool_rdma_list(&ports);
+    for (size_t i = 0; i < ports.n; i++) {
+        topo_node node = {.kind = NETWORK};
+        char text[TOOL_RDMA_TEXT];
+        tool_rdma_text(&ports.at[i], text);
+        append(&node, "RDMA %s", text);
+        add(machine ? machine : root, node);
+    }
+    hki_free(ports.at);
 }
 
 /* ---- Command line */
@@ -231,7 +242,7 @@ static topo_machine discover_machine(topo_node *root)
     const capture_element *last = m.document->child->last_child;
     if (is_local) nvml_annotate(m.document->child);
     m.nvml = last ? last->next : NULL;
-    hk_tool_rdma_ports(add_rdma_port, root, error);
+    add_rdma_ports(root);
     return m;
 }
 
@@ -268,7 +279,7 @@ static int run(int argc, char **argv)
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (hk_tool_in_job() && add_ranks(&root, &has_sites)) return TOOL_OK; /* rank 0 draws */
     if (!has_sites && !given.from) add_own_site(&root);
-    hk_tool_tuned_links(add_link, &root);
+    add_links(&root);
     machine = given.from ? load_machine(&root, given.from) : discover_machine(&root);
     if (given.capture) save_machine(&machine, given.capture);
     char *matrix = matrix_text(machine.document);

@@ -71,7 +71,6 @@ size_t trace_last(const trace_job *, size_t at, size_t n);
 /* How much of a use's time it waited for that; the rest is transfer. */
 uint64_t trace_late(const trace_use *, uint64_t last_entry);
 bool trace_is_collective(const hk_tool_event *); /* an operation, other than a send or receive */
-const char *trace_op_name(uint32_t op);
 
 /* Reads, validates, joins and aligns; ends the process with an error if it cannot be. */
 void trace_load(trace_job *, const trace_options *);

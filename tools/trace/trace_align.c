@@ -21,9 +21,8 @@
  * count is 0. */
 static bool joins_all(const hk_tool_event *e)
 {
-    hk_tool_op op;
-    return hk_tool_op_at(e->op, &op) && op.collective && !op.rooted && !op.has_counts &&
-           op.reduces <= HK_TOOL_ALL && (e->bytes || op.in.holds == HK_TOOL_NOTHING);
+    return hki_op_is_collective(e->op) && !hki_op_rooted(e->op) && !hki_op_has_counts(e->op) &&
+           !hki_op_scans(e->op) && (e->bytes || !hki_op_moves(e->op));
 }
 
 static size_t clock_of(const trace_job *j, uint64_t key)

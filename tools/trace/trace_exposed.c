@@ -36,8 +36,7 @@ static bool is_wait(const hk_tool_event *e)
 
 bool trace_is_collective(const hk_tool_event *e)
 {
-    hk_tool_op op;
-    return e->kind == HK_EVENT_OPERATION && hk_tool_op_at(e->op, &op) && op.collective;
+    return e->kind == HK_EVENT_OPERATION && hki_op_is_collective(e->op);
 }
 
 static bool same_number(const trace_use *a, const trace_use *b)
@@ -138,12 +137,12 @@ static uint64_t ddp_step_bytes(const trace_use *events, size_t n)
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
         if (!trace_is_collective(e)) continue;
-        const bool broadcasts = !strcmp(trace_op_name(e->op), "broadcast");
+        const bool broadcasts = !strcmp(hki_op_name(e->op), "broadcast");
         constructed |= broadcasts && e->dtype == HK_I64;
         if (!constructed) continue;
         if (e->dtype == HK_I32 && bytes) return bytes / (broadcasts ? steps : 1);
         if (e->dtype == HK_I32 && !broadcasts) steps = 2;
-        if (e->dtype != HK_I32 && !strcmp(trace_op_name(e->op), "all_reduce")) bytes += e->bytes;
+        if (e->dtype != HK_I32 && !strcmp(hki_op_name(e->op), "all_reduce")) bytes += e->bytes;
     }
     return 0;
 }

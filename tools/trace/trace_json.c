@@ -61,7 +61,7 @@ static void name_process(json_writer *w, uint32_t pid, const trace_owner *o)
 static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const hk_tool_event *e,
                             const hk_tool_trace *head)
 {
-    begin(w, "X", pid, lane, trace_op_name(e->op));
+    begin(w, "X", pid, lane, hki_op_name(e->op));
     stamp(w, "ts", e->begin_ns);
     stamp(w, "dur", e->end_ns - e->begin_ns);
     fprintf(w->f,
@@ -167,7 +167,7 @@ static void write_arrow(json_writer *w, const trace_job *j, const trace_use *u, 
                         uint64_t ns, size_t id)
 {
     const trace_file *f = &j->files[u->file];
-    begin(w, phase, f->owner, track_of(u->event->thread), trace_op_name(u->event->op));
+    begin(w, phase, f->owner, track_of(u->event->thread), hki_op_name(u->event->op));
     stamp(w, "ts", ns);
     fprintf(w->f, ",\"cat\":\"last\",\"id\":%zu%s}", id, *phase == 'f' ? ",\"bp\":\"e\"" : "");
 }

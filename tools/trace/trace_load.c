@@ -4,6 +4,7 @@
 #include "trace.h"
 
 #include "common/output.h"
+#include "diag/trace_form.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -43,9 +44,9 @@ static bool read_file(trace_file *file, bool partial)
     void *bytes;
     const char *foreign = map_file(file->path, &bytes, &len);
     hk_tool_trace *h = &file->head;
-    if (foreign || !hk_tool_trace_read(bytes, len, partial, h, error)) {
+    if (foreign || !hki_trace_read(bytes, len, partial, h, error)) {
         char worse[HK_TOOL_TEXT];
-        if (hk_tool_trace_read(bytes, len, 1, h, worse))
+        if (hki_trace_read(bytes, len, 1, h, worse))
             tool_fail(TOOL_USAGE, "%s: %s; --partial takes what is there", file->path, error);
         output_line(stderr, "%s: skipped %s: %s", tool_name(), file->path,
                     foreign ? foreign : error);
@@ -54,7 +55,7 @@ static bool read_file(trace_file *file, bool partial)
     }
     file->events = tool_alloc(h->events * sizeof *file->events);
     for (size_t i = 0; i < h->events; i++) {
-        hk_tool_trace_event(bytes, len, i, &file->events[i]);
+        hki_trace_event(bytes, len, i, &file->events[i]);
         if (!h->whole && file->events[i].end_ns > h->to_ns) h->to_ns = file->events[i].end_ns;
     }
     if (h->to_ns < h->from_ns) h->to_ns = h->from_ns;
@@ -299,12 +300,6 @@ uint64_t trace_late(const trace_use *u, uint64_t last_entry)
 {
     const hk_tool_event *e = u->event;
     return last_entry > e->begin_ns && last_entry < e->end_ns ? last_entry - e->begin_ns : 0;
-}
-
-const char *trace_op_name(uint32_t op)
-{
-    hk_tool_op o;
-    return hk_tool_op_at(op, &o) ? o.name : "?";
 }
 
 /* ---- All of it */

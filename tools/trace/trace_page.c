@@ -107,7 +107,7 @@ static void write_sizes(const trace_job *job, FILE *to)
             fprintf(to,
                     "%s\n{\"op\":\"%s\",\"count\":%" PRIu64 ",\"transfer_ns\":%" PRIu64
                     ",\"bytes\":%.0f}",
-                    written++ ? "," : "", trace_op_name(i / POWERS), sums[i].count,
+                    written++ ? "," : "", hki_op_name(i / POWERS), sums[i].count,
                     sums[i].transfer_ns, sums[i].bytes);
     fputs("],\n", to);
     free(sums);

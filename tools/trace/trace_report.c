@@ -132,7 +132,7 @@ static void operations(const trace_job *j, FILE *to)
     for (uint32_t op = 0; op < OPS; op++) {
         kind *k = &kinds[op];
         if (!k->duration.n && !k->failed) continue;
-        fprintf(to, "%-16s %8zu %12.3f %11.1f %11.1f", trace_op_name(op), k->count, k->bytes / 1e6,
+        fprintf(to, "%-16s %8zu %12.3f %11.1f %11.1f", hki_op_name(op), k->count, k->bytes / 1e6,
                 quantile(&k->duration, 0.5), quantile(&k->duration, 0.99));
         if (k->late.n)
             fprintf(to, " %11.1f %11.1f %12.1f %11.1f", quantile(&k->late, 0.5),

@@ -144,7 +144,7 @@ static void write_events(const trace_job *job, size_t group, FILE *to)
         const bool opens = !i || by_name(&events[i - 1], &events[i]);
         if (opens) {
             fprintf(to, "%s\n{\"op\":\"%s\",\"name\":", i ? "]}," : "",
-                    e->kind == HK_EVENT_SPAN ? "" : trace_op_name(e->op));
+                    e->kind == HK_EVENT_SPAN ? "" : hki_op_name(e->op));
             output_json(to, e->name);
             fputs(",\"list\":[", to);
         }

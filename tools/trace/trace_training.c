@@ -113,7 +113,7 @@ static void sum_phases(const trace_use *events, size_t n, trace_rank *rank)
             t->phases[k].largest_bytes = fmax(t->phases[k].largest_bytes, (double)e->bytes);
         }
         if (k == PHASE_COMPUTE && trace_is_collective(e) && e->bytes >= BUCKET_BYTES)
-            t->buckets += !strcmp(trace_op_name(e->op), "all_reduce") / steps;
+            t->buckets += !strcmp(hki_op_name(e->op), "all_reduce") / steps;
         if (e->kind != HK_EVENT_PHASE) continue;
         k = trace_phase_of(e);
         const double from = fmax((double)e->begin_ns, (double)t->from_ns);

@@ -67,7 +67,7 @@ static size_t list_messages(const trace_job *job, trace_message **messages)
         for (size_t i = 0; i < head->events; i++) {
             const hk_tool_event *e = &job->files[file].events[i];
             if (e->kind != HK_EVENT_OPERATION || e->status || trace_is_collective(e)) continue;
-            const bool is_receive = !strcmp(trace_op_name(e->op), "recv");
+            const bool is_receive = !strcmp(hki_op_name(e->op), "recv");
             const int64_t rank = head->rank, peer = e->root;
             *messages = tool_grow(*messages, n, sizeof **messages);
             (*messages)[n++] = (trace_message){head->uid,

@@ -21,6 +21,10 @@ typedef struct tune_options {
 
 /* One rank's part; returns the exit code. */
 int tune_rank(const tune_options *);
+/* Writes the choices in the place of those that overlap the `measured` cases. Without these it only
+ * finds out whether it can. Returns false and the reason in `error` if it cannot. */
+bool tune_save(const char *path, const hk_tool_tuned *measured, size_t n_measured,
+               const hk_tool_tuned *choices, size_t n, char error[HK_TOOL_TEXT]);
 /* The head of the table that all jobs continue. */
 void tune_print_head(void);
 /* Exits with the communicator's error unless the status is HK_OK. */

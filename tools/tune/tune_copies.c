@@ -2,6 +2,8 @@
  * Times the copy profiles on steps that write their input and read their output. */
 #include "tune.h"
 
+#include "kern/copy_profile.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -65,11 +67,12 @@ static double time_profile(steps *s, const char *name, double limit_us)
 
 void tune_copies(int rank, int ranks, double limit_us)
 {
-    hk_tool_copy_profile profiles[MAX_PROFILES];
+    const hki_copy_profile *profiles = hki_copy_profiles;
     double us[MAX_PROFILES][ROUNDS] = {{0}};
-    size_t n = 0, used = 0, best = 0, rounds = 0;
-    for (; n < MAX_PROFILES && hk_tool_copy_profile_at(n, &profiles[n]); n++)
-        if (profiles[n].in_use) used = n;
+    const size_t used = hki_copy_profile_index; /* the job's communicators have selected it */
+    size_t n = 0, best = 0, rounds = 0;
+    while (n < MAX_PROFILES && profiles[n].name)
+        n++;
     steps s = {NULL, rank, ranks, tool_alloc(MAX_BYTES), tool_alloc(MAX_BYTES), 0};
     for (; rounds < ROUNDS && s.spent_us <= limit_us; rounds++)
         for (size_t i = 0; i < n; i++)

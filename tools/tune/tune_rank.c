@@ -321,7 +321,7 @@ static bool report(const tune_job *j)
            j->n < CASES ? "; others were not measured" : "");
     for (size_t i = 0; i < j->n; i++)
         add_choice(j, &j->cases[i], &measured[i], 0);
-    if (hk_tool_tuned_merge(j->o->file, measured, j->n, choices, n, error)) return true;
+    if (tune_save(j->o->file, measured, j->n, choices, n, error)) return true;
     fprintf(stderr, "hocket tune: %s\n", output_escaped(error));
     return false;
 }

@@ -4,15 +4,9 @@
 #include <math.h>
 #include <string.h>
 
-hk_tool_op flight_op(const hk_flight_signature *call)
-{
-    hk_tool_op op;
-    return hk_tool_op_at(call->op, &op) ? op : (hk_tool_op){.name = ""};
-}
-
 bool flight_is_destroy(const hk_flight_signature *call)
 {
-    return call->count == 1 && strcmp(flight_op(call).name, "barrier") == 0;
+    return call->count == 1 && call->op == HKI_BARRIER;
 }
 
 bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b)
@@ -149,7 +143,7 @@ uint64_t flight_waited_ns(const flight_rank *r, const hk_flight_comm *comm)
 bool flight_is_awaited(const flight_rank *r, const hk_flight_comm *comm)
 {
     if (!comm->awaited || !flight_waited_ns(r, comm)) return false;
-    return flight_op(&comm->call.signature).collective || comm->failed ||
+    return hki_op_is_collective(comm->call.signature.op) || comm->failed ||
            r->record->header.now.calls <= comm->calls + HK_FLIGHT_FEW_CALLS ||
            flight_rank_rates(r).calls_per_s <= 0;
 }
@@ -195,7 +189,7 @@ const hk_flight_sample *flight_rank_sample(const flight_rank *r)
 
 static int wait_priority(const flight_rank *r, const hk_flight_comm *comm)
 {
-    return 2 * flight_is_awaited(r, comm) + flight_op(&comm->call.signature).collective;
+    return 2 * flight_is_awaited(r, comm) + hki_op_is_collective(comm->call.signature.op);
 }
 
 const hk_flight_comm *flight_rank_wait(const flight_rank *r)
@@ -241,7 +235,7 @@ const hk_flight_call *flight_rank_last_call(const flight_rank *r)
 
 static bool is_collective_of(const hk_flight_call *call, uint32_t comm)
 {
-    return call->comm == comm && flight_op(&call->signature).collective;
+    return call->comm == comm && hki_op_is_collective(call->signature.op);
 }
 
 uint64_t flight_rank_entered(const flight_rank *r, const hk_flight_comm *comm)

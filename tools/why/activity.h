@@ -63,8 +63,6 @@ typedef struct flight_deviation {
 
 flight_deviation flight_rank_deviation(const flight_rank *);
 
-/* Returns an operation without a name if it is unknown. */
-hk_tool_op flight_op(const hk_flight_signature *);
 bool flight_is_destroy(const hk_flight_signature *);
 bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
 /* Returns the name from hk_tool_name_group, or NULL. */

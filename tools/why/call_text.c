@@ -60,7 +60,7 @@ const char *flight_group_name(const flight_job *job, uint32_t comm)
 /* Replaces the root or peer by its rank in the job. Returns false if that is not known. */
 static bool use_job_rank(const flight_job *job, uint32_t comm, hk_flight_signature *call)
 {
-    if (call->peer < 0 || (flight_op(call).collective && !flight_op(call).rooted)) return true;
+    if (call->peer < 0 || (hki_op_is_collective(call->op) && !hki_op_rooted(call->op))) return true;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const hk_flight_comm *its = flight_rank_comm(r, comm);
         if (!its || its->status.rank != (uint32_t)call->peer) continue;

@@ -92,7 +92,7 @@ static bool is_split(const cause *c)
 static void explain_mismatch(cause *c)
 {
     const hk_flight_failure *f = c->failure;
-    if (!f->their_seq || !flight_op(&f->call).collective || is_split(c))
+    if (!f->their_seq || !hki_op_is_collective(f->call.op) || is_split(c))
         return explain_disagreement(c);
     hk_flight_signature usual[2];
     bool predicted = false;
@@ -118,7 +118,7 @@ static void explain_mismatch(cause *c)
 static void explain_early_end(cause *c)
 {
     const hk_flight_failure *f = c->failure;
-    const bool collective = f->status == HK_PEER_LEFT && flight_op(&f->call).collective;
+    const bool collective = f->status == HK_PEER_LEFT && hki_op_is_collective(f->call.op);
     for (flight_rank *r = c->job->ranks; collective && r < c->job->ranks + c->job->n; r++) {
         const hk_flight_call *its = flight_rank_collective(r, f->comm, f->seq);
         const hk_flight_failure *own = flight_rank_failure(r);

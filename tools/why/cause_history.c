@@ -166,7 +166,7 @@ static void drop_later_calls(hk_flight *f, uint64_t at_ns)
     for (; later && f->ncalls; later--) {
         const hk_flight_call *call = &f->calls[--f->ncalls];
         for (hk_flight_comm *comm = f->comms; comm < f->comms + f->ncomms; comm++)
-            if (flight_comm_id(comm) == call->comm && flight_op(&call->signature).collective)
+            if (flight_comm_id(comm) == call->comm && hki_op_is_collective(call->signature.op))
                 comm->entered = call->seq - 1;
     }
 }

@@ -17,7 +17,7 @@ static const hk_flight_call *find_call(const hk_flight *f, uint32_t short_number
 static bool is_message(const hk_flight *f, uint32_t short_number)
 {
     const hk_flight_call *call = find_call(f, short_number);
-    return !call || !flight_op(&call->signature).collective;
+    return !call || !hki_op_is_collective(call->signature.op);
 }
 
 /* Returns the longest wait with a hold, and sets its rank. `of_messages`: by a send or receive. */

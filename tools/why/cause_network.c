@@ -104,8 +104,8 @@ static bool is_catching_up(const cause *c, const flight_rank *r)
     const hk_flight_call *last = flight_rank_last_call(r);
     const double computing = flight_rank_rates(r).computing;
     return last && last->comm == c->calls[0].comm && last->seq < c->calls[0].seq &&
-           flight_op(&last->signature).collective && r->record->header.waiting && computing >= 0 &&
-           computing < 0.5 && !flight_rank_waits_for_gpu(r);
+           hki_op_is_collective(last->signature.op) && r->record->header.waiting &&
+           computing >= 0 && computing < 0.5 && !flight_rank_waits_for_gpu(r);
 }
 
 /* One lost packet fails a query, and the samples take a moment to tell which host is silent. A rank

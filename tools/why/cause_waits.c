@@ -39,13 +39,13 @@ typedef struct wait_graph {
 
 static bool receives_from_any(const hk_flight_comm *wait)
 {
-    return !flight_op(&wait->call.signature).collective && wait->call.signature.peer < 0;
+    return !hki_op_is_collective(wait->call.signature.op) && wait->call.signature.peer < 0;
 }
 
 /* Returns whether one is a send and the other a receive. */
 static bool are_opposite(const hk_flight_signature *a, const hk_flight_signature *b)
 {
-    return !flight_op(a).collective && !flight_op(b).collective && a->op != b->op;
+    return !hki_op_is_collective(a->op) && !hki_op_is_collective(b->op) && a->op != b->op;
 }
 
 static bool matches(const hk_flight_call *call, const hk_flight_comm *wait)
@@ -67,7 +67,7 @@ static bool has_matching_call(const flight_rank *peer, const hk_flight_comm *wai
     if (its && !its->failed && flight_waited_ns(peer, its) && matches(&its->call, wait))
         return true;
     return f->ncalls && f->header.now.calls > f->ncalls && f->calls->status == HK_FLIGHT_PENDING &&
-           !flight_op(&f->calls->signature).collective;
+           !hki_op_is_collective(f->calls->signature.op);
 }
 
 /* Returns whether a rank below the waiter has not entered its collective. */
@@ -95,7 +95,7 @@ static bool creates_similar(const flight_rank *r, const hk_flight_comm *wait)
 static wait_edge edge_to(const flight_job *job, const flight_rank *from, const hk_flight_comm *wait,
                          const flight_rank *to)
 {
-    const hk_tool_op op = flight_op(&wait->call.signature);
+    const hki_op op = wait->call.signature.op;
     const hk_flight_comm *theirs = flight_rank_comm(to, flight_comm_id(wait));
     const bool named = wait->peer.token == to->token;
     if (flight_is_creation(&wait->call.signature)) {
@@ -103,14 +103,15 @@ static wait_edge edge_to(const flight_job *job, const flight_rank *from, const h
         const bool is_there = !to->record || (theirs ? theirs->entered : creates_similar(to, wait));
         return is_there ? EDGE_TRANSFER : EDGE_ABSENT;
     }
-    if (!op.collective) {
+    if (!hki_op_is_collective(op)) {
         if (!named && (!theirs || from == to || !receives_from_any(wait))) return EDGE_NONE;
         return has_matching_call(to, wait) ? EDGE_TRANSFER : EDGE_ABSENT;
     }
     if (from == to || (!named && !theirs)) return EDGE_NONE;
     /* A rooted collective does not need every rank, and a scan needs only the lower ones. */
-    const bool scans = op.reduces > HK_TOOL_ALL;
-    const bool needed = theirs && (scans ? theirs->status.rank < wait->status.rank : !op.rooted);
+    const bool scans = hki_op_scans(op);
+    const bool needed = theirs &&
+                        (scans ? theirs->status.rank < wait->status.rank : !hki_op_rooted(op));
     /* The waiter names in turn the ranks that it receives from and those that it sends to. */
     if (scans && theirs && named && !needed && misses_lower_rank(job, wait)) return EDGE_NONE;
     if (theirs && flight_rank_entered(to, theirs) < wait->call.seq)
@@ -127,7 +128,7 @@ const flight_rank *cause_waits_for(const flight_job *job, const flight_rank *r,
                                    const hk_flight_comm *wait)
 {
     const flight_rank *named = flight_job_find(job, wait->peer.token);
-    if (!flight_op(&wait->call.signature).collective) return named;
+    if (!hki_op_is_collective(wait->call.signature.op)) return named;
     if (named && (named->state != HK_FLIGHT_RUNNING || edge_to(job, r, wait, named) == EDGE_ABSENT))
         return named;
     for (const flight_rank *peer = job->ranks; peer < job->ranks + job->n; peer++)
@@ -166,7 +167,7 @@ static uint32_t awaited_thread(const flight_rank *from, const hk_flight_comm *wa
         return 0;
     const bool is_main = caller == (uint32_t)to->pid;
     if (wait->side || (is_main && wait->waiter == (uint32_t)from->pid)) return caller;
-    return !is_main && strcmp(flight_op(&wait->call.signature).name, "send") == 0 ? caller : 0;
+    return !is_main && wait->call.signature.op == HKI_SEND ? caller : 0;
 }
 
 /* Returns whether `to` holds up a thread other than the worker, rather than having no command. */
@@ -198,7 +199,7 @@ static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_c
 {
     const uint64_t ns = flight_waited_ns(r, wait);
     if (!ns || ns < g->least_ns || (wait->side && !g->from_side_waits)) return false;
-    if (flight_op(&wait->call.signature).collective) return true;
+    if (hki_op_is_collective(wait->call.signature.op)) return true;
     if (!flight_is_awaited(r, wait)) return false;
     for (size_t i = 0; receives_from_any(wait) && !g->timed_out && i < g->n; i++) {
         const flight_rank *peer = &g->ranks[i];
@@ -300,8 +301,8 @@ static void find_waiters(const wait_graph *g)
         const hk_flight_comm *wait = flight_rank_comm(&g->ranks[i], flight_comm_id(longest));
         c->is_waiter[i] = wait == longest ||
                           (wait && !c->is_culprit[i] && wait->call.seq == call->seq &&
-                           flight_op(&wait->call.signature).collective &&
-                           flight_op(&call->signature).collective &&
+                           hki_op_is_collective(wait->call.signature.op) &&
+                           hki_op_is_collective(call->signature.op) &&
                            flight_waited_ns(&g->ranks[i], wait));
         if (c->is_waiter[i] && wait && wait->side) c->job->ranks[i].thread = wait->waiter;
         if (c->is_culprit[i] && c->finding == FOUND_LATE)
@@ -377,9 +378,9 @@ static bool explain_skipped(const wait_graph *g, size_t i, const hk_flight_call 
     const size_t k = g->nodes[i].next;
     const hk_flight_call *mine = &g->nodes[i].next_in->call, *theirs = &g->nodes[k].next_in->call;
     const hk_flight_signature *call = &mine->signature;
-    const bool collective = flight_op(call).collective;
+    const bool collective = hki_op_is_collective(call->op);
     if (!skipped || mine->comm != skipped->comm || mine->comm != theirs->comm ||
-        collective == flight_op(&theirs->signature).collective)
+        collective == hki_op_is_collective(theirs->signature.op))
         return false;
     if (collective ? !flight_same_call(call, &skipped->signature)
                    : !are_opposite(call, &skipped->signature))

@@ -39,7 +39,7 @@ static const hk_flight_call *mismatched_call(const flight_rank *r, hk_flight_cal
     if (!f ||
         (f->status != HK_MISMATCH && (f->status != HK_PEER_LEFT || f->reporter.token != r->token)))
         return NULL;
-    if (flight_op(&f->call).collective) return flight_rank_collective(r, f->comm, f->seq);
+    if (hki_op_is_collective(f->call.op)) return flight_rank_collective(r, f->comm, f->seq);
     const bool is_culprit = f->culprit.token == r->token;
     *out = (hk_flight_call){is_culprit ? f->their_seq : f->seq, f->comm,
                             .signature = is_culprit ? f->theirs : f->call};
@@ -146,10 +146,10 @@ static const hk_flight_call *first_difference(const flight_rank *a, const flight
     const hk_flight_call *found = NULL;
     for (uint32_t i = a && a->record ? a->record->ncalls : 0; i-- > 0;) {
         const hk_flight_call *call = &a->record->calls[i];
-        const hk_tool_op op = flight_op(&call->signature);
-        if (call->comm != f->comm || call->seq >= f->seq || !op.collective) continue;
+        const hki_op op = call->signature.op;
+        if (call->comm != f->comm || call->seq >= f->seq || !hki_op_is_collective(op)) continue;
         const bool counts = found || call->seq + 1 == f->seq ||
-                            (!op.rooted && call->signature.count);
+                            (!hki_op_rooted(op) && call->signature.count);
         if (counts && stacks_differ_in_call(a, b, call))
             found = call;
         else if (found)
@@ -174,7 +174,7 @@ static void print_first_difference(const flight_job *job, const hk_flight_failur
         char path[CAUSE_TEXT];
         const bool has_path = stack_path(stacks[i], stacks_common(stacks, 2), sites[i]->line, path);
         output_line(to, "  %s rank %u made %s #%llu at %s%s%s", i ? "but" : "Earlier,",
-                    ranks[i]->rank, flight_op(&call->signature).name, (unsigned long long)call->seq,
+                    ranks[i]->rank, hki_op_name(call->signature.op), (unsigned long long)call->seq,
                     sites[i]->line, has_path ? ", via " : "", has_path ? path : "");
     }
 }

@@ -77,11 +77,6 @@ uint32_t hk_tool_threads(const hk_comm *, uint32_t *cpus);
 /* Returns the name of the cipher of its TCP connections, or NULL if they are not encrypted. */
 const char *hk_tool_cipher(const hk_comm *);
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
-/* Learns the rates of the links now, instead of after the first large collective. All ranks call it
- * between the same collectives. With `again`, which must precede all collectives, it probes even if
- * they are known or the hosts are distant. If the probe fails, they stay as they were. Not
- * exported. */
-void hk_tool_links_measure(hk_comm *, int again);
 /* Makes a communicator sum as if hk_comm_create_group had made it from these ranks of `parent`.
  * Without a parent it sums as a whole job does. All its ranks call this before they issue a sum. */
 HK_API hk_status hk_tool_set_parent(hk_comm *, hk_comm *parent, const int *ranks);

@@ -42,13 +42,6 @@ enum {
 };
 HK_API int hk_tool_op_at(size_t i, hk_tool_op *op);
 
-/* Element types; the index is the hk_dtype. */
-typedef struct hk_tool_type {
-    const char *name; /* "f32" */
-    int bits;
-    int mantissa; /* how many of the bits are; 0: an integer */
-} hk_tool_type;
-HK_API int hk_tool_type_at(size_t i, hk_tool_type *type);
 /* Returns 1 if this reduction is defined for this type. */
 HK_API int hk_tool_reduces(hk_dtype dtype, hk_redop redop);
 
@@ -67,51 +60,6 @@ typedef struct hk_tool_algo {
 } hk_tool_algo;
 HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo);
 
-typedef struct hk_tool_transport {
-    const char *name, *summary;
-} hk_tool_transport;
-HK_API int hk_tool_transport_at(size_t i, hk_tool_transport *transport);
-
-/* Instruction sets of the payload kernels. */
-typedef struct hk_tool_kernel {
-    const char *name;
-    int usable; /* this CPU supports it */
-    int in_use; /* this process uses it: the best one, or that of HOCKET_ISA */
-} hk_tool_kernel;
-HK_API int hk_tool_kernel_at(size_t i, hk_tool_kernel *kernel);
-
-/* Parameters of copies through shared memory. */
-typedef struct hk_tool_copy_profile {
-    const char *name, *measured_on;
-    int in_use; /* this process uses it: that of its CPU, or of HOCKET_COPY_PROFILE */
-} hk_tool_copy_profile;
-HK_API int hk_tool_copy_profile_at(size_t i, hk_tool_copy_profile *profile);
-
-/* Wire formats. */
-typedef struct hk_tool_wire {
-    const char *name, *summary;
-    double bits;  /* of a value, in long vectors */
-    double error; /* relative error of a sum of normal values */
-    int feedback; /* needs hk_options.residual */
-} hk_tool_wire;
-HK_API int hk_tool_wire_at(size_t i, hk_tool_wire *wire);
-
-/* Environment variables that the library reads. */
-typedef struct hk_tool_setting {
-    const char *name, *values, *meaning;
-    const char *value; /* in this process; NULL: not set */
-} hk_tool_setting;
-HK_API int hk_tool_setting_at(size_t i, hk_tool_setting *setting);
-
-/* The version of libcrypto that was found; NULL: none. */
-HK_API const char *hk_tool_libcrypto(void);
-
-typedef struct hk_tool_status {
-    hk_status status;
-    const char *name, *meaning, *cause, *remedy;
-} hk_tool_status;
-HK_API int hk_tool_status_at(size_t i, hk_tool_status *status);
-
 /* ---- Choices */
 
 /* Returns the algorithm that a call of `op` with these arguments uses on this communicator, or
@@ -127,21 +75,6 @@ HK_API const char *hk_tool_codec(hk_comm *comm, const char *op, const char *wire
  * measured. 0: not known for vector variants and for more than 32 ranks. */
 HK_API double hk_tool_predicted(hk_comm *comm, const char *op, size_t count, hk_dtype dtype,
                                 hk_redop redop, const char *wire);
-
-/* Finds the file of choices that jobs of this process use: that of HOCKET_TUNE, or one in the
- * user's cache folder. Returns 0 if they use none. */
-HK_API int hk_tool_tuned_file(char path[4096]);
-/* Reads choice i of a file. Returns 0 if it does not exist. Then `why` says why jobs on this
- * machine do not use the file, or is "". */
-HK_API int hk_tool_tuned_at(const char *path, size_t i, hk_tool_tuned *choice,
-                            char why[HK_TOOL_TEXT]);
-/* Writes the choices for so many ranks into a file, in the place of those that it has for as many.
- * 0 ranks: only finds out whether it can be written.
- * Returns 0 and the reason in `error` if it cannot be written. */
-HK_API int hk_tool_tuned_write(const char *path, uint32_t ranks, const hk_tool_tuned *choices,
-                               size_t n, char error[HK_TOOL_TEXT]);
-/* Reads the rate of a host's link from a line of such a file. Returns 0 if it is another line. */
-HK_API int hk_tool_tuned_link(const char *line, char host[128], uint32_t *mb_per_s);
 
 /* ---- Plans */
 
@@ -293,28 +226,8 @@ typedef struct hk_tool_simulation {
 HK_API hk_status hk_tool_simulate(const hk_tool_call *call, const hk_tool_cluster *cluster,
                                   hk_tool_simulation *result, char error[HK_TOOL_TEXT]);
 
-/* ---- The machine, and units */
-
-/* Returns how many CPUs this process may use, by affinity and cgroup quota. */
-HK_API int hk_tool_cpus(void);
-/* Parse times ("5", "300ms", "2min") and rates ("1gbit", "125M", in bytes per second), as in the
- * environment variables. Return 0 if the text is wrong. */
-HK_API int hk_tool_time(const char *text, uint64_t *us);
-HK_API int hk_tool_rate(const char *text, uint64_t *bytes_per_s);
-
-/* ---- Traces */
-
-/* Reads the head and checks every event. Returns 0 and the reason in `error` if the file is
- * invalid. partial: if the end is missing or damaged, accepts what comes before. */
-HK_API int hk_tool_trace_read(const void *bytes, size_t len, int partial, hk_tool_trace *trace,
-                              char error[HK_TOOL_TEXT]);
-/* Returns event i of [0, trace->events) of a file that was read, or 0 if it does not exist. */
-HK_API int hk_tool_trace_event(const void *bytes, size_t len, size_t i, hk_tool_event *event);
-
 /* ---- Input of release 0.1 */
 
-/* The former name of hk_tool_setting_at. */
-HK_API int hk_tool_knob_at(size_t i, hk_tool_setting *setting);
 /* Returns the current name of an algorithm that was renamed, otherwise `name` itself. */
 HK_API const char *hk_tool_algo_current_name(const char *name);
 /* Writes hk_tool_call.hosts for `per_host` ranks on every host, in blocks or round-robin. Returns 0
