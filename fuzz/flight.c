@@ -62,7 +62,7 @@ static void make_record(small_record *r, uint32_t rank)
 static void add(flight_job *job, const void *bytes, size_t size, uint8_t state)
 {
     char error[HK_TOOL_TEXT] = "";
-    hk_flight *f = hk_tool_flight_parse(bytes, size, error);
+    hk_flight *f = hki_flight_parse(bytes, size, error);
     MUST(f ? f->ncalls <= HK_FLIGHT_CALLS && f->ncomms <= HK_FLIGHT_COMMS : *error != 0);
     if (!f) return;
     f->state = (hk_flight_state)(state % HK_FLIGHT_STATES);

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Checks and copies a flight record. Accepts any bytes. */
+#include "inspect/flight.h"
+
 #include "base/wire.h"
 #include "comm/comm.h"
 #include "diag/path_verdict.h"
-
-#include <hocket/unstable/flight.h>
 
 #include <signal.h>
 
@@ -149,7 +149,7 @@ static void classify_exceptions(hk_flight *f)
     f->reason = classify(f->header.failure.reason + f->reason_offset);
 }
 
-HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TEXT])
+hk_flight *hki_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TEXT])
 {
     hk_flight_header h = {0};
     if (!read_header(bytes, len, &h, error)) return NULL;
@@ -194,16 +194,8 @@ HK_API hk_flight *hk_tool_flight_parse(const void *bytes, size_t len, char error
     return f;
 }
 
-HK_API void hk_tool_flight_free(hk_flight *f) { hki_free(f); }
-
-HK_API void hk_tool_flight_call_text(const hk_flight_signature *call, uint64_t seq,
-                                     char out[HK_TOOL_TEXT])
-{
-    hk_tool_flight_site_text(call, seq, NULL, out);
-}
-
-void hk_tool_flight_site_text(const hk_flight_signature *call, uint64_t seq,
-                              const hk_flight_site *site, char out[HK_TOOL_TEXT])
+void hki_flight_call_text(const hk_flight_signature *call, uint64_t seq, const hk_flight_site *site,
+                          char out[HK_TOOL_TEXT])
 {
     hki_signature signature;
     memcpy(&signature, call, sizeof signature);
@@ -211,10 +203,4 @@ void hk_tool_flight_site_text(const hk_flight_signature *call, uint64_t seq,
         hki_call_text(&signature, seq, site, out, HK_TOOL_TEXT);
     else
         snprintf(out, HK_TOOL_TEXT, "an unknown call");
-}
-
-void hk_tool_flight_hold_text(hk_flight_hold_reason reason, uint32_t rank, const char *earlier,
-                              const char *later, char *out, size_t capacity)
-{
-    hki_hold_text(&(hki_writer){out, capacity, 0}, reason, rank, earlier, later);
 }

@@ -23,10 +23,10 @@ static hk_flight *read_record(const char *path, uint64_t token)
     hki_file_facts facts = {0};
     void *bytes = hki_alloc(sizeof(hki_flight_record));
     const ssize_t n = bytes ? hki_file_read(path, bytes, sizeof(hki_flight_record), &facts) : 0;
-    hk_flight *f = n > 0 ? hk_tool_flight_parse(bytes, (size_t)n, (char[HK_TOOL_TEXT]){0}) : NULL;
+    hk_flight *f = n > 0 ? hki_flight_parse(bytes, (size_t)n, (char[HK_TOOL_TEXT]){0}) : NULL;
     hki_free(bytes);
     if (f && f->header.token == token && facts.owner == geteuid()) return f;
-    hk_tool_flight_free(f);
+    hki_free(f);
     return NULL;
 }
 
@@ -55,7 +55,7 @@ hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_ag
     if (f || !token) return f;
     f = read_record(path_of(own_path, token, HKI_FLIGHT_COPY, path), token);
     if (f && hki_unix_ns() - f->header.copied_unix_ns < max_age_ns) return f;
-    hk_tool_flight_free(f);
+    hki_free(f);
     hki_query_peers(own_path, token, HK_FLIGHT_CALLS, QUERY_TIMEOUT_US, save_copy,
                     (void *)own_path);
     return read_record(path, token);

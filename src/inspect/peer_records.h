@@ -5,8 +5,7 @@
 #define HKI_PEER_RECORDS_H
 
 #include "diag/flight_files.h"
-
-#include <hocket/unstable/flight.h>
+#include "inspect/flight.h"
 
 #define HKI_FLIGHT_COPY "-copy" HKI_FLIGHT_RECORD
 

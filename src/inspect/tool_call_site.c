@@ -12,15 +12,15 @@
 
 #include <stdio.h>
 
-#define COPY_TEXT(field, text) strncpy(field, text, sizeof(field) - 1)
 #define HAS_TEXT(field, text) (strncmp(field, text, sizeof(field) - 1) == 0)
 
 static bool is_usable(const hk_comm *comm) { return !hki_comm_usable(comm) && !hki_in_callback(); }
 
-static void add_site(hk_comm *comm, const char *function, const char *data, const char *line,
-                     const hk_flight_stack *stack)
+HK_API void hk_tool_python_call_site(hk_comm *comm, const hk_python_site *from, const char *data)
 {
     if (!is_usable(comm)) return;
+    const char *function = from->function, *line = from->line;
+    const hk_flight_stack *stack = &from->stack;
     hki_recorder *r = &comm->engine->recorder;
     hk_flight_context *c = &r->record->context;
     const uint32_t id = (uint32_t)(comm->routes.shape.uid >> 32);
@@ -33,9 +33,9 @@ static void add_site(hk_comm *comm, const char *function, const char *data, cons
         site = &c->sites[c->nsites % HK_FLIGHT_SITES];
         site->first_call = r->record->header.now.calls;
         site->comm = id;
-        COPY_TEXT(site->function, function);
-        COPY_TEXT(site->data, data);
-        COPY_TEXT(site->line, line);
+        memcpy(site->function, function, sizeof site->function - 1);
+        strncpy(site->data, data, sizeof site->data - 1);
+        memcpy(site->line, line, sizeof site->line - 1);
         memcpy(site->group, comm->routes.group_name, sizeof site->group);
         hki_history_add_stack(r, stack);
         c->nsites++;
@@ -50,18 +50,6 @@ static void add_site(hk_comm *comm, const char *function, const char *data, cons
     hki_lock_give(&comm->engine->lock);
 }
 
-HK_API void hk_tool_call_site(hk_comm *comm, const char *function, const char *data,
-                              const char *line)
-{
-    static const hk_flight_stack none;
-    add_site(comm, function, data, line, &none);
-}
-
-HK_API void hk_tool_python_call_site(hk_comm *comm, const hk_python_site *site, const char *data)
-{
-    add_site(comm, site->function, data, site->line, &site->stack);
-}
-
 HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks)
 {
     if (!is_usable(comm)) return;
@@ -74,7 +62,7 @@ HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks
     hki_lock_give(&comm->engine->lock);
 }
 
-const hk_flight_site *hk_tool_flight_site(const hk_flight *f, const hk_flight_call *call)
+const hk_flight_site *hki_flight_call_site(const hk_flight *f, const hk_flight_call *call)
 {
     for (uint32_t age = 1; f && f->context.nsites && age <= f->ncalls; age++) {
         const hk_flight_call *own = &f->calls[f->ncalls - age];
@@ -126,8 +114,9 @@ HK_API const char *hk_tool_mismatch_lines(hk_comm *comm)
     for (int i = 0; i < 2 && text_uid && r->file; i++) {
         if (ranks[i] == self || ranks[i] >= routes->shape.ranks) continue;
         hk_flight *f = hki_peer_record(r->file->path, routes->peers[ranks[i]]->token, 0);
-        append_line(&out, hki_routes_job_rank(routes, ranks[i]), hk_tool_flight_site(f, &calls[i]));
-        hk_tool_flight_free(f);
+        append_line(&out, hki_routes_job_rank(routes, ranks[i]),
+                    hki_flight_call_site(f, &calls[i]));
+        hki_free(f);
     }
     return text;
 }

@@ -1,11 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Fetches flight records for tools: from files, and from ranks on other hosts. */
+ * Reads the flight records of a folder, and lets bindings add to that of this process. */
 #include "base/wire.h"
 #include "comm/comm.h"
 #include "diag/tag_names.h"
 #include "inspect/peer_records.h"
 #include "inspect/tool_monitor.h"
-#include "net/control/query.h"
 #include "os/os.h"
 
 #include <hocket/unstable/flight.h>
@@ -13,7 +12,7 @@
 #define MAX_RECORD_BYTES (1 << 20)
 
 typedef struct record_scan {
-    hk_tool_flight_file_fn *visit;
+    hki_flight_file_fn *visit;
     void *arg;
     bool only_own;
     void *buffer;
@@ -53,13 +52,13 @@ static void read_record(const hki_record_file *file, void *arg)
                                     &(hki_file_facts){0});
     if (n == -ENOENT) return; /* its process has just ended */
     if (n < 0) snprintf(error, sizeof error, "%s", strerror((int)-n));
-    hk_flight *f = n < 0 ? NULL : hk_tool_flight_parse(scan->buffer, (size_t)n, error);
+    hk_flight *f = n < 0 ? NULL : hki_flight_parse(scan->buffer, (size_t)n, error);
     if (f) find_state(f, in_use);
     const bool being_created = !f && n >= 0 && in_use && (!n || !*(const char *)scan->buffer);
     if (!being_created) scan->visit(file->path, f, error, scan->arg);
 }
 
-HK_API int hk_tool_flight_scan(const char *folder, hk_tool_flight_file_fn *visit, void *arg)
+int hki_flight_scan(const char *folder, hki_flight_file_fn *visit, void *arg)
 {
     record_scan scan = {visit, arg, !folder, hki_alloc(sizeof(hki_flight_record))};
     if (!scan.buffer) return -ENOMEM;
@@ -70,32 +69,6 @@ HK_API int hk_tool_flight_scan(const char *folder, hk_tool_flight_file_fn *visit
                              &scan);
     hki_free(scan.buffer);
     return error;
-}
-
-typedef struct peer_visitor {
-    hk_tool_flight_peer_fn *visit;
-    void *arg;
-} peer_visitor;
-
-static void take_reply(const hk_flight_peer *asked, const void *bytes, size_t len, void *arg)
-{
-    const peer_visitor *visitor = arg;
-    hk_flight_peer peer = *asked;
-    char error[HK_TOOL_TEXT];
-    hk_flight *f = len ? hk_tool_flight_parse(bytes, len, error) : NULL;
-    if (f && f->header.token != peer.token) {
-        hk_tool_flight_free(f);
-        f = NULL;
-    }
-    if (f) f->state = HK_FLIGHT_RUNNING;
-    if (!f && peer.state == HK_FLIGHT_RUNNING) peer.state = HK_FLIGHT_UNKNOWN;
-    visitor->visit(&peer, f, visitor->arg);
-}
-
-HK_API int hk_tool_flight_query(const char *path, uint32_t calls, uint64_t timeout_us,
-                                hk_tool_flight_peer_fn *visit, void *arg)
-{
-    return hki_query_peers(path, 0, calls, timeout_us, take_reply, &(peer_visitor){visit, arg});
 }
 
 HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }

@@ -8,8 +8,6 @@
 #include "os/os.h"
 #include "os/thread_activity.h"
 
-#include <hocket/unstable/call_site.h>
-
 #define LONG_WAIT_NS (HK_FLIGHT_LONG_WAIT_NS / 2) /* so that a copy exists before it is needed */
 /* A signal may be noticed this long after the wait that it has ended. */
 #define SIGNAL_DELAY_NS (3 * HK_FLIGHT_MONITOR_NS)
@@ -101,7 +99,7 @@ static void save_copies(wait_chain chain)
         if (f && f->header.copied_unix_ns) add_waits(&chain, f->comms, f->ncomms);
         if (f && !f->header.copied_unix_ns && chain.tokens[i] != own_token)
             hki_peer_record_keep(own_path, chain.tokens[i]);
-        hk_tool_flight_free(f);
+        hki_free(f);
     }
     for (uint32_t i = 0; i < saved.n; i++)
         if (!contains(&chain, saved.tokens[i]))
@@ -125,10 +123,10 @@ static bool is_ending(const hk_flight_header *h)
            (h->failure.status && h->now.calls < h->failure.calls + HK_FLIGHT_FEW_CALLS);
 }
 
-HK_API int hk_tool_monitor_start(void)
+bool hki_monitor_start(void)
 {
     hki_engine *e = hki_monitor_lock();
-    if (!e) return 0;
+    if (!e) return false;
     hk_flight_context *c = &e->recorder.record->context;
     const bool has_file = e->recorder.file;
     if (has_file) {
@@ -146,7 +144,7 @@ static bool needs_copies(const hki_flight_record *r)
            r->header.exited == HK_FLIGHT_CLOSED;
 }
 
-HK_API void hk_tool_monitor_stop(void)
+void hki_monitor_stop(void)
 {
     hki_engine *e = hki_monitor_lock();
     bool is_needed = true;
@@ -216,13 +214,6 @@ void hki_monitor_turn(hki_caller idle[2])
         save_copies(chain);
 }
 
-HK_API int hk_tool_monitor(void)
-{
-    hki_caller idle[2];
-    hki_monitor_turn(idle);
-    return (int)idle->id;
-}
-
 void hki_monitor_sample(int thread, bool is_worker, const char *activity, const char *line,
                         const hk_flight_stack *stack)
 {
@@ -239,12 +230,4 @@ void hki_monitor_sample(int thread, bool is_worker, const char *activity, const 
     if (!e) return;
     hki_history_add_sample(e->recorder.record, &sample, sampled[!is_worker].id, is_repeated);
     hki_monitor_unlock(e);
-}
-
-HK_API void hk_tool_monitor_stack(int thread, const char *activity, const char *line,
-                                  const char *stack)
-{
-    hk_flight_stack frames = {0};
-    PUT_TEXT(frames.frames, stack);
-    hki_monitor_sample(thread, true, activity, line, &frames);
 }

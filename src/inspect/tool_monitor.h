@@ -9,10 +9,17 @@
 /* Returns the engine with its lock held, or NULL if there is none, or if this is its callback. */
 hki_engine *hki_monitor_lock(void);
 void hki_monitor_unlock(hki_engine *);
-/* Is hk_tool_monitor_stack for a stack whose files are known. */
+
+/* Start and end the time in which one thread calls hki_monitor_turn four times per second. The
+ * start returns false if there is no record. */
+bool hki_monitor_start(void);
+void hki_monitor_stop(void);
+/* Saves the records of remote ranks that hold this one up. Gives the worker and another thread,
+ * each unless it has made a call since the last turn. */
+void hki_monitor_turn(hki_caller idle[2]);
+/* Records such a thread's stack. `line` is the user's innermost one. If `activity` is empty, the
+ * thread's system call gives it. */
 void hki_monitor_sample(int thread, bool is_worker, const char *activity, const char *line,
                         const hk_flight_stack *);
-/* As hk_tool_monitor. Gives the worker and another thread, each unless it has made a call. */
-void hki_monitor_turn(hki_caller idle[2]);
 
 #endif

@@ -1,13 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
  * What the flight recorder keeps, and for how long. Each case has a folder of its own. */
 #include "files.h"
+#include "inspect/flight.h"
+#include "inspect/tool_monitor.h"
 #include "members.h"
 
 #include "diag/recorder.h"
 #include "os/os.h"
 #include "os/record_file.h"
 
-#include <hocket/unstable/call_site.h>
 #include <hocket/unstable/flight.h>
 
 #include <fcntl.h>
@@ -52,13 +53,13 @@ static void take_record(const char *path, hk_flight *f, const char *error, void 
     if (f->header.rank == search->rank && !search->found)
         search->found = f;
     else
-        hk_tool_flight_free(f);
+        hki_free(f);
 }
 
 static hk_flight *record_of(int rank)
 {
     record_search search = {(uint32_t)rank, NULL};
-    MUST(!hk_tool_flight_scan(NULL, take_record, &search) && search.found);
+    MUST(!hki_flight_scan(NULL, take_record, &search) && search.found);
     return search.found;
 }
 
@@ -96,7 +97,7 @@ static void mixed_calls(member *m)
                 call->status == HK_OK && call->signature.count == (kind == 2 ? 0 : round) &&
                 call->seq == (kind == 1 ? round : 2 * round - !kind);
     }
-    hk_tool_flight_free(f);
+    hki_free(f);
     CHECK(m, right);
 }
 
@@ -124,7 +125,7 @@ static void a_failure_is_kept(void **state)
     assert_int_equal(f->header.failure.status, HK_MISMATCH);
     assert_int_equal(f->calls[0].status, HK_MISMATCH);
     assert_non_null(strstr(f->header.failure.text, "They differ in count"));
-    hk_tool_flight_free(f);
+    hki_free(f);
 }
 
 static void idle_abort(member *m) { hk_comm_abort(m->comm); }
@@ -157,7 +158,7 @@ static void only_exit_code_0_removes_the_record(void **state)
     assert_int_equal(end_process(7), 7);
     hk_flight *f = record_of(0);
     assert_int_equal(f->header.end, -1 - 7);
-    hk_tool_flight_free(f);
+    hki_free(f);
 }
 
 static void the_record_survives_sigkill(void **state)
@@ -166,7 +167,7 @@ static void the_record_survives_sigkill(void **state)
     hk_flight *f = record_of(0);
     assert_int_equal(f->state, HK_FLIGHT_DEAD);
     assert_int_equal(f->ncalls, 1);
-    hk_tool_flight_free(f);
+    hki_free(f);
 }
 
 static void plant(const char *name, off_t bytes, long age_s)
@@ -282,10 +283,10 @@ static void one_sample_does_not_change_the_activity(void **state)
     static const char *const seen[] = {"sleeping", "computing", "sleeping", "computing",
                                        "computing"};
     for (size_t i = 0; i < HKI_COUNT(seen); i++) {
-        hk_tool_monitor_stack(getpid(), seen[i], "job.py:5 in load", "");
+        hki_monitor_sample(getpid(), true, seen[i], "job.py:5 in load", &(hk_flight_stack){0});
         hk_flight *f = record_of(0);
         assert_string_equal(f->history.samples[0].activity, i < 4 ? "sleeping" : "computing");
-        hk_tool_flight_free(f);
+        hki_free(f);
     }
     hk_comm_destroy(comm);
 }

@@ -67,7 +67,7 @@ flight_job launch_flight_read(const launch_job *j)
         for (char **path = files.gl_pathv; *path; path++) {
             const ssize_t n = readlink(*path, bytes, PATH_MAX);
             if (n < 0 || !memmem(bytes, (size_t)n, ".hkflight", strlen(".hkflight"))) continue;
-            hk_flight *f = hk_tool_flight_parse(bytes, read_file(*path, bytes, RECORD_BYTES), text);
+            hk_flight *f = hki_flight_parse(bytes, read_file(*path, bytes, RECORD_BYTES), text);
             if (f) f->state = state == 'T' || state == 't' ? HK_FLIGHT_STOPPED : HK_FLIGHT_RUNNING;
             if (f) flight_job_add(&job, f, NULL)->rank = (uint32_t)rank;
         }

@@ -23,7 +23,7 @@ static const hk_flight_site *site_of(const flight_rank *r, const hk_flight_call 
         const hk_flight_call *its = &r->record->calls[i];
         if (its->comm == call->comm && (!call->seq || its->seq == call->seq) &&
             !memcmp(&its->signature, &call->signature, sizeof its->signature))
-            return hk_tool_flight_site(r->record, its);
+            return hki_flight_call_site(r->record, its);
     }
     return NULL;
 }
@@ -89,7 +89,7 @@ const char *flight_call_text(const flight_job *job, const flight_rank *caller,
     hk_flight_signature shown = *call;
     const bool has_job_ranks = group && use_job_rank(job, comm, &shown);
     const hk_flight_site site = find_site(job, caller, made);
-    hk_tool_flight_site_text(&shown, made->seq, &site, out);
+    hki_flight_call_text(&shown, made->seq, &site, out);
     if (call->tag < MONITORED_TAGS) name = "monitored_barrier";
     if (name) snprintf(out, HK_TOOL_TEXT, "%s", name);
     const size_t n = strlen(out);
@@ -102,7 +102,7 @@ const char *flight_call_text(const flight_job *job, const flight_rank *caller,
 
 bool flight_is_internal(const flight_rank *r, const hk_flight_call *call)
 {
-    const hk_flight_site *site = hk_tool_flight_site(r->record, call);
+    const hk_flight_site *site = hki_flight_call_site(r->record, call);
     return call->status == HK_OK && (HK_FLIGHT_IS_HANDSHAKE(call->signature.tag) ||
                                      (site && strstr(site->function, "_group")));
 }

@@ -132,7 +132,7 @@ static void consider_extra_call(cause *c)
         c->ranks[1] = job->ranks[caller == job->ranks].rank;
         if (!has_left) c->text = "has finished";
         cause_blame(c, FOUND_EXTRA_OR_MISSING, caller);
-    } else if (hk_tool_flight_site(caller->record, c->calls)) {
+    } else if (hki_flight_call_site(caller->record, c->calls)) {
         memset(c->is_culprit, 0, job->n);
         cause_blame(c, FOUND_EXTRA, caller);
     }

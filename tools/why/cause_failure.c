@@ -64,8 +64,8 @@ static void explain_disagreement(cause *c)
 {
     const hk_flight_failure *f = c->failure;
     char mine[HK_TOOL_TEXT], theirs[HK_TOOL_TEXT];
-    hk_tool_flight_call_text(&f->call, f->seq, mine);
-    hk_tool_flight_call_text(&f->theirs, f->their_seq, theirs);
+    hki_flight_call_text(&f->call, f->seq, NULL, mine);
+    hki_flight_call_text(&f->theirs, f->their_seq, NULL, theirs);
     cause_blame(c, FOUND_DISAGREEMENT, flight_job_find(c->job, f->reporter.token));
     cause_blame(c, FOUND_DISAGREEMENT, flight_job_find(c->job, f->culprit.token));
     if (!f->their_seq || strcmp(mine, theirs) == 0) c->finding = FOUND_UNKNOWN_DIFFERENCE;
@@ -81,8 +81,8 @@ static bool is_split(const cause *c)
                       *b = flight_job_find(c->job, f->culprit.token);
     if (!a || !b) return false;
     const hk_flight_comm *comm = flight_rank_comm(a->record ? a : b, f->comm);
-    const bool lacks_site = !hk_tool_flight_site(a->record, c->calls) !=
-                            !hk_tool_flight_site(b->record, c->calls);
+    const bool lacks_site = !hki_flight_call_site(a->record, c->calls) !=
+                            !hki_flight_call_site(b->record, c->calls);
     if (!comm || (!lacks_site && !stacks_differ_in_call(a, b, c->calls)))
         return c->job->size == 2 && f->call.op != f->theirs.op;
     return comm->status.ranks == 2 ||

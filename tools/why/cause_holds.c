@@ -3,6 +3,8 @@
  * a call that is held back counts as made. */
 #include "why/cause.h"
 
+#include "failure/text.h"
+
 #include <string.h>
 
 /* Returns NULL if the record no longer has the call. */
@@ -64,6 +66,6 @@ void cause_say_hold(cause *c)
     if (call) flight_call_text(c->job, r, call, earlier);
     call = find_call(r->record, wait->hold.later);
     if (call) flight_call_text(c->job, r, call, later);
-    hk_tool_flight_hold_text(wait->hold.reason, r->rank, earlier, later, text, sizeof text);
+    hki_hold_text(&(hki_writer){text, sizeof text, 0}, wait->hold.reason, r->rank, earlier, later);
     cause_say(c->advice, "%s.%s", text, c->finding == FOUND_HELD_BACK ? "" : " ");
 }

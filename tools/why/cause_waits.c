@@ -402,7 +402,8 @@ static void explain_cycle(const wait_graph *g, size_t on_cycle)
         if (g->nodes[i].waiters > g->nodes[first].waiters) first = i;
     } while ((i = g->nodes[i].next) != on_cycle);
     if (deviating < g->n) c->expected = deviation.expected;
-    if (c->expected) c->instead = hk_tool_flight_site(g->ranks[deviating].record, deviation.actual);
+    if (c->expected)
+        c->instead = hki_flight_call_site(g->ranks[deviating].record, deviation.actual);
     i = c->expected ? deviating : first;
     c->ranks[0] = g->ranks[i].rank;
     for (; !c->is_culprit[i]; c->number++, i = g->nodes[i].next) {

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "why/job.h"
 
+#include "net/control/query.h"
+
 #include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -45,10 +47,10 @@ flight_rank *flight_job_add(flight_job *job, hk_flight *record, const char *path
     flight_rank *r = flight_job_find(job, h->token);
     if (!r) r = memset(flight_job_append(job), 0, sizeof *r);
     if (r->record && path && is_better(r->record, record)) {
-        hk_tool_flight_free(record);
+        hki_free(record);
         return r;
     }
-    hk_tool_flight_free(r->record);
+    hki_free(r->record);
     if (path) free(r->path);
     *r = (flight_rank){h->token, h->rank, h->pid, "", record->state, record, r->path, 0, 0};
     if (path) r->path = strdup(path);
@@ -72,16 +74,20 @@ typedef struct job_query {
 } job_query;
 
 /* A file of this kernel is current, and one from a shared file system may not be. */
-static void take_reply(const hk_flight_peer *peer, hk_flight *record, void *arg)
+static void take_reply(const hk_flight_peer *peer, const void *reply, size_t len, void *arg)
 {
     const job_query *query = arg;
+    hk_flight *record = len ? hki_flight_parse(reply, len, (char[HK_TOOL_TEXT]){0}) : NULL;
+    const bool is_valid = record && record->header.token == peer->token;
     flight_rank *r = add_peer(query->job, peer);
     const bool is_current = r && r->record && r->record->same_pids;
-    if (record && !is_current) {
+    if (is_valid && !is_current) {
+        record->state = HK_FLIGHT_RUNNING;
         flight_job_add(query->job, record, NULL)->reply_ns = tool_now_ns() - query->begin_ns;
         return;
     }
-    hk_tool_flight_free(record);
+    hki_free(record);
+    if (!is_valid && peer->state == HK_FLIGHT_RUNNING) return;
     if (!r || peer->state == HK_FLIGHT_UNKNOWN || (r->record && !flight_rank_lives(r))) return;
     if (!is_current || peer->state == HK_FLIGHT_UNREACHABLE) r->state = peer->state;
 }
@@ -123,8 +129,8 @@ static bool has_heard_of_all(const flight_job *job)
 static void query_through(flight_job *job, size_t i, uint32_t calls, uint64_t timeout_us)
 {
     job_query query = {job, tool_now_ns()};
-    job->lacks_libcrypto |= !hk_tool_flight_query(job->ranks[i].path, calls, timeout_us, take_reply,
-                                                  &query);
+    job->lacks_libcrypto |= !hki_query_peers(job->ranks[i].path, 0, calls, timeout_us, take_reply,
+                                             &query);
 }
 
 /* Without a communicator of the whole job, each rank knows other peers. */
@@ -160,7 +166,7 @@ static bool has_excluded(const flight_rank *member, const flight_rank *r)
 
 static void free_rank(flight_rank *r)
 {
-    hk_tool_flight_free(r->record);
+    hki_free(r->record);
     free(r->path);
 }
 
@@ -266,7 +272,7 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
     if (!h->startup_key && !record->ncomms) h->startup_key = h->job;
     if (is_past_bootstrap) h->job = h->token;
     if (!h->ranks || (is_past_bootstrap && !has_facts))
-        hk_tool_flight_free(record);
+        hki_free(record);
     else
         flight_job_add(&loader->all, record, path);
 }
@@ -452,7 +458,7 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
     job_loader loader = {.jobs = jobs};
     for (size_t i = 0; i < nfolders || !i; i++) {
         const char *folder = nfolders ? folders[i] : NULL;
-        const int error = hk_tool_flight_scan(folder, take_file, &loader);
+        const int error = hki_flight_scan(folder, take_file, &loader);
         if (error) tool_fail(TOOL_USAGE, "%s: %s", folder ? folder : "records", strerror(-error));
     }
     jobs->at = tool_alloc(loader.all.n * sizeof *jobs->at);

@@ -5,9 +5,8 @@
 #define HOCKET_FLIGHT_JOB_H
 
 #include "common/tool.h"
+#include "inspect/flight.h"
 #include "why/thresholds.h"
-
-#include <hocket/unstable/flight.h>
 
 #define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
 

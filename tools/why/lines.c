@@ -82,7 +82,7 @@ rank_place lines_place(const flight_job *job, const flight_rank *r)
                             (is_fresh || s->calls >= r->record->header.now.calls - later);
     if (!call && wait && wait->awaited) call = &wait->call;
     if (!call && !is_current && last && last->status != HK_OK) call = last;
-    const hk_flight_site *site = call || last ? hk_tool_flight_site(r->record, call ? call : last)
+    const hk_flight_site *site = call || last ? hki_flight_call_site(r->record, call ? call : last)
                                               : NULL;
     if (is_current)
         place = (rank_place){s->line, call ? "" : s->activity, &s->stack, .is_sampled = true};
@@ -167,7 +167,7 @@ static void print_first_difference(const flight_job *job, const hk_flight_failur
     const hk_flight_site *sites[2];
     const hk_flight_stack *stacks[2];
     for (int i = 0; i < 2; i++) {
-        sites[i] = hk_tool_flight_site(ranks[i]->record, call);
+        sites[i] = hki_flight_call_site(ranks[i]->record, call);
         stacks[i] = stack_of_site(ranks[i]->record, sites[i]);
     }
     for (int i = 0; i < 2; i++) {

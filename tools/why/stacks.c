@@ -77,8 +77,8 @@ bool stacks_differ(const hk_flight_stack *a, const hk_flight_stack *b)
 
 bool stacks_differ_in_call(const flight_rank *a, const flight_rank *b, const hk_flight_call *call)
 {
-    const hk_flight_site *x = a ? hk_tool_flight_site(a->record, call) : NULL,
-                         *y = b ? hk_tool_flight_site(b->record, call) : NULL;
+    const hk_flight_site *x = a ? hki_flight_call_site(a->record, call) : NULL,
+                         *y = b ? hki_flight_call_site(b->record, call) : NULL;
     return x && y && *x->line && *y->line &&
            (strcmp(x->line, y->line) != 0 ||
             stacks_differ(stack_of_site(a->record, x), stack_of_site(b->record, y)));

@@ -293,7 +293,7 @@ void view_calls(const flight_job *job, const flight_rank *r, size_t calls, FILE 
         const hk_flight_call *call = &r->record->calls[i];
         if (flight_is_internal(r, call)) continue;
         if (!shown++) fprintf(to, "\nLast calls of rank %u:\n", r->rank);
-        const hk_flight_site *site = hk_tool_flight_site(r->record, call);
+        const hk_flight_site *site = hki_flight_call_site(r->record, call);
         char text[HK_TOOL_TEXT], took[24] = "";
         if (call->begin_ns && call->end_ns >= call->begin_ns)
             cause_duration((double)(call->end_ns - call->begin_ns) / 1e9, took);
@@ -408,8 +408,8 @@ static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls,
     for (uint32_t i = first; r->record && i < r->record->ncalls; i++) {
         const hk_flight_call *call = &r->record->calls[i];
         char text[HK_TOOL_TEXT];
-        hk_tool_flight_call_text(&call->signature, call->seq, text);
-        const hk_flight_site *site = hk_tool_flight_site(r->record, call);
+        hki_flight_call_text(&call->signature, call->seq, NULL, text);
+        const hk_flight_site *site = hki_flight_call_site(r->record, call);
         fprintf(to, "%s{\"communicator\": \"%08x\"", i > first ? ", " : "", call->comm);
         json_text(to, "call", text);
         if (site) json_text(to, "line", site->line);

@@ -12,7 +12,7 @@ extern "C" {
 #endif
 
 typedef struct hk_python_site {
-    char function[32], line[160]; /* as for hk_tool_call_site */
+    char function[32], line[160]; /* "all_gather_object", "train.py:31 in main"; may be empty */
     hk_flight_stack stack;        /* of the runtime's frames, it has only the innermost ones */
     uint16_t nframes, seen, is_in_program, is_complete;
 } hk_python_site;
@@ -26,7 +26,7 @@ HK_API void hk_tool_python_folders(const char *standard, const char *hocket, con
  * user's own. */
 HK_API int hk_tool_python_site_add(hk_python_site *, const char *path, int line,
                                    const char *function);
-/* Is hk_tool_call_site with a stack. */
+/* Describes the next calls on a communicator, and their data, such as "f32[4, 8]". */
 HK_API void hk_tool_python_call_site(hk_comm *, const hk_python_site *, const char *data);
 /* Returns a hash of this thread's code objects and its places in them, or 0. Needs the GIL. */
 HK_API uint64_t hk_tool_python_stack_key(void);

@@ -10,7 +10,6 @@
 #include "os/process.h"
 #include "os/thread.h"
 
-#include <hocket/unstable/call_site.h>
 #include <hocket/unstable/python.h>
 
 #include <sys/eventfd.h>
@@ -101,7 +100,7 @@ static void *run(void *unused)
         for (int i = 0; i < 2 && state; i++)
             if (idle[i].id) hki_python_record_stack(state, &idle[i], !i);
     }
-    hk_tool_monitor_stop();
+    hki_monitor_stop();
     if (state && py->Py_IsInitialized()) {
         py->PyEval_RestoreThread(state);
         py->PyGILState_Release(gil_state);
@@ -137,7 +136,7 @@ static void start_thread(bool takes_stacks)
     if (hki_epoll_add(monitor.epoll, monitor.stop_event, true, false, STOP_EVENT) ||
         hki_thread_start(&monitor.thread, run, NULL)) {
         close_descriptors();
-        return hk_tool_monitor_stop();
+        return hki_monitor_stop();
     }
     monitor.is_running = true;
     while (!monitor.is_ready)
@@ -150,7 +149,7 @@ HK_API void hk_tool_python_monitor_start(hk_comm *comm, int takes_stacks)
     if (!hki_python()) return;
     pthread_once(&once, watch_forks);
     hki_lock_take(&monitor.lifecycle);
-    if (!monitor.is_exiting && hk_tool_monitor_start() && !monitor.is_running)
+    if (!monitor.is_exiting && hki_monitor_start() && !monitor.is_running)
         start_thread(takes_stacks);
     const hki_routes *routes = &comm->routes;
     const hki_peer *own = routes->peers[routes->shape.rank];

@@ -42,8 +42,10 @@ size_t hki_peer_file_parse(const void *bytes, size_t len, hki_peer_file_header *
 void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *);
 
 typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
-/* Implements hk_tool_flight_query. A reply is not parsed, and may be empty. `token` selects
- * one peer, or all if it is 0. */
+/* Asks the remote peers of the running process that writes a record for theirs; only its user can.
+ * `token` selects one peer, or all if it is 0. A reply is not parsed. If it is empty, the peer's
+ * state tells why: its host accepted the connection (stopped), refused it (dead), or was silent.
+ * Returns within the timeout: false if the job authenticates and this process has no libcrypto. */
 bool hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
                      hki_query_reply_fn *, void *arg);
 

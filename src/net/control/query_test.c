@@ -1,12 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Who gets a flight record from a control port. The test holds the asking end. */
+#include "inspect/flight.h"
 #include "net/control/query.h"
 #include "net/tcp/tcp_door.h"
 #include "test.h"
 
 #include "os/os.h"
-
-#include <hocket/unstable/flight.h>
 
 enum { TOKEN = 1000, LIMIT_US = 20000000, CALLS = 1500 };
 
@@ -97,14 +96,14 @@ static size_t decrypt(size_t received)
 static void expect_calls(const uint8_t *bytes, size_t len, uint32_t calls)
 {
     char error[HK_TOOL_TEXT];
-    hk_flight *f = hk_tool_flight_parse(bytes, len, error);
+    hk_flight *f = hki_flight_parse(bytes, len, error);
     assert_non_null(f);
     assert_false(f->truncated);
     assert_int_equal(f->ncomms, 1);
     assert_int_equal(f->ncalls, calls);
     for (uint32_t i = 0; i < calls; i++)
         assert_int_equal(f->calls[i].seq, CALLS - calls + 1 + i);
-    hk_tool_flight_free(f);
+    hki_free(f);
 }
 
 static void the_query_key_gets_an_encrypted_record(void **state)
