@@ -47,18 +47,6 @@ extern "C" {
 #define HK_VERSION_PATCH 0
 #define HK_VERSION (HK_VERSION_MAJOR * 10000 + HK_VERSION_MINOR * 100 + HK_VERSION_PATCH)
 
-/* -DHK_API_VERSION=100 selects the declarations of release 0.1 where later ones differ: hk_redop,
- * hk_link_stats and hk_stats_t. The library accepts both (docs/reference/compatibility.md). */
-#ifndef HK_API_VERSION
-#define HK_API_VERSION HK_VERSION
-#endif
-
-/* Declare a field under two names: the current one, then that of release 0.1. */
-/* clang-format off */
-#define HK_ALIASES(...) __extension__ union { __VA_ARGS__ }
-#define HK_FIELDS(...) __extension__ struct { __VA_ARGS__ }
-/* clang-format on */
-
 /* ---- Status */
 
 typedef enum hk_status {
@@ -113,11 +101,6 @@ HK_API const char *hk_dtype_name(hk_dtype dtype); /* "f32" */
  * BOR and BXOR are for integers only.
  * The type is a pointer, and its values differ from those of hk_dtype. So the compiler warns if you
  * exchange the two arguments, and a call from another language returns HK_INVALID. */
-#if HK_API_VERSION < 200
-typedef uintptr_t hk_redop;
-enum { HK_SUM, HK_PROD, HK_MIN, HK_MAX, HK_AVG, HK_BAND, HK_BOR, HK_BXOR, HK_REDOPS };
-#define HK_REDOP(n) ((hk_redop)(n))
-#else
 typedef const struct hk_reduction *hk_redop;
 #define HK_REDOP(n) ((hk_redop)(uintptr_t)(256 + (n))) /* n in [0, HK_REDOPS) */
 #define HK_SUM HK_REDOP(0)
@@ -129,7 +112,6 @@ typedef const struct hk_reduction *hk_redop;
 #define HK_BOR HK_REDOP(6)
 #define HK_BXOR HK_REDOP(7)
 #define HK_REDOPS 8
-#endif
 
 HK_API const char *hk_redop_name(hk_redop op); /* "sum"; "custom" for a handle */
 
@@ -419,14 +401,7 @@ typedef struct hk_call {
     hk_redop op;
     int root;
     hk_operation operation;
-    /* not 0: first tries to finish it, as hk_wait_for with a limit of 0 */
-#if HK_API_VERSION < 200
-    int moment;
-#elif HK_API_VERSION < 300
-    int try_now;
-#else
-    HK_ALIASES(int try_now, moment;);
-#endif
+    int try_now; /* not 0: first tries to finish it, as hk_wait_for with a limit of 0 */
     hk_comm *comm;
     const hk_options *options; /* NULL = the communicator's */
     hk_request *request;       /* out: NULL unless it is under way */
@@ -577,49 +552,42 @@ HK_API hk_status hk_mem_share_on_fork(hk_comm *comm, void *ptr);
 
 /* What went to other ranks, and came from them, by one transport. */
 typedef struct hk_link_stats {
-#if HK_API_VERSION >= 200
     const char *transport; /* "shm"; NULL: none */
-#endif
     uint64_t messages_sent, bytes_sent, messages_received, bytes_received;
 } hk_link_stats;
 typedef struct hk_stats_t {
     size_t size;              /* in: sizeof(hk_stats_t) */
     uint64_t operations;      /* finished */
     uint64_t operation_bytes; /* count * element size of those */
-#if HK_API_VERSION < 200
-    hk_link_stats self;
-#endif
     /* ranks that share memory with this one, itself included; the others */
-    HK_ALIASES(hk_link_stats links[2]; HK_FIELDS(hk_link_stats shm, tcp;););
+    hk_link_stats links[2];
     uint64_t waits;         /* how often a call had to wait for another rank */
     uint64_t sleeps;        /* how often it then went to sleep */
     /* part of links[0].bytes_sent, and with RDMA of links[1]'s: read or written in place by the
      * other rank or this one, without a copy */
-    HK_ALIASES(uint64_t zero_copy_bytes, bytes_lent;);
+    uint64_t zero_copy_bytes;
     /* The rest is 0 without HOCKET_STATS=1 or HOCKET_TRACE. docs/reference/metrics.md explains each
      * figure. */
-    HK_ALIASES(uint64_t elapsed_ns, seen_ns;); /* since the communicator was created */
+    uint64_t elapsed_ns;         /* since the communicator was created */
     uint64_t span_ns;            /* time of the program's threads in spans */
     uint64_t calls;              /* calls of operations and waits */
-    HK_ALIASES(uint64_t in_calls_ns, inside_ns;); /* the time in them */
+    uint64_t in_calls_ns;        /* the time in them */
     uint64_t waited_ns;          /* part of in_calls_ns: waiting for other ranks */
     uint64_t cpu_ns;             /* part of in_calls_ns: CPU time, approximately */
     uint64_t operation_ns;       /* sum of durations, from call to finish */
     uint64_t timed;              /* operations for which it is known when every rank called them */
-    HK_ALIASES(uint64_t skew_ns, late_ns;); /* their durations until the last rank had called */
+    uint64_t skew_ns;            /* their durations until the last rank had called */
     uint64_t transfer_ns;                   /* and after that */
     uint64_t trace_events, trace_dropped; /* recorded; lost */
     uint64_t progress_cpu_ns;             /* CPU time of the progress thread and the workers */
-#if HK_API_VERSION >= 200
     /* Of operations with a wire format, also without HOCKET_STATS. */
     uint64_t plain_bytes, encoded_bytes; /* what was encoded for other hosts, before and after */
     uint64_t encoding_ns;                /* time to encode, decode and reduce */
     double encoding_error; /* of the last such operation, relative: what encoding changed, measured
                               on a sample of what this rank encoded */
-    hk_link_stats self;    /* always zero, as in release 0.1 */
+    hk_link_stats self;    /* reserved, 0 */
     /* part of links[1].bytes_sent that lossless compression kept off the network */
     uint64_t saved_bytes;
-#endif
 } hk_stats_t;
 /* Returns messages, bytes and times since the communicator was created. */
 HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *stats);

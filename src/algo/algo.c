@@ -2,7 +2,6 @@
 #include "algo/hosts.h"
 #include "algo/order.h"
 #include "base/value.h"
-#include "compat/compat.h"
 
 #include <string.h>
 
@@ -11,7 +10,6 @@ const hki_algo *hki_algo_find(hki_op op, const char *name)
     for (const hki_algo *const *a = hki_algos; *a; a++)
         if (((*a)->ops & HKI_OP_BIT(op)) && !strcmp((*a)->name, name)) return *a;
     /* Other spellings come second: a call with hk_options.algorithm looks its name up each time. */
-    name = hki_compat_algorithm(name);
     for (const hki_algo *const *a = hki_algos; *a; a++)
         if (((*a)->ops & HKI_OP_BIT(op)) && hki_name_is(name, (*a)->name)) return *a;
     return NULL;

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The public functions that measure: statistics, and spans of a trace. */
 #include "comm/comm.h"
-#include "compat/compat.h"
 
 HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *out)
 {
@@ -13,7 +12,7 @@ HK_API hk_status hk_stats(hk_comm *comm, hk_stats_t *out)
     hki_lock_take(&comm->engine->lock);
     hki_comm_stats(comm, &s);
     hki_lock_give(&comm->engine->lock);
-    hki_compat_copy_stats(&s, out);
+    memcpy(out, &s, s.size);
     return HK_OK;
 }
 

@@ -2,8 +2,6 @@
  * The tables of types.h as data. */
 #include "base/base.h"
 
-#include "compat/compat.h"
-
 #define INTEGER(NAME, name, bits) [HK_##NAME] = {#name, 0},
 #define FLOAT(NAME, name, bits, mantissa) [HK_##NAME] = {#name, mantissa},
 static const struct {
@@ -25,7 +23,7 @@ _Static_assert(HKI_COUNT(hki_redops) == HK_REDOPS, "every HK_REDOP has a row");
 
 unsigned hki_redop_number(hk_redop op)
 {
-    const uintptr_t first = (uintptr_t)HK_REDOP(0), at = (uintptr_t)hki_compat_redop(op);
+    const uintptr_t first = (uintptr_t)HK_REDOP(0), at = (uintptr_t)op;
     return at >= first && at - first < HK_REDOPS ? (unsigned)(at - first) : HK_REDOPS;
 }
 

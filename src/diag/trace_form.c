@@ -2,7 +2,6 @@
 #include "diag/trace_form.h"
 
 #include "base/wire.h"
-#include "compat/compat.h"
 #include "plan/call.h"
 
 #include <stdio.h>
@@ -10,9 +9,6 @@
 enum { END = 0x7f };
 
 static const char magic[8] = {'h', 'k', 't', 'r', 'a', 'c', 'e', '1'};
-
-_Static_assert(sizeof(void *) != 8 || sizeof(hk_tool_trace) == 128,
-               "programs built for 0.1 allocate this struct");
 
 static uint32_t checksum(const uint8_t *bytes, size_t n)
 {
@@ -99,6 +95,20 @@ static const char *head_of(const uint8_t *i, size_t len, hk_tool_trace *t)
     return NULL;
 }
 
+/* 0.2 inserted gather_v and scatter_v before barrier, renamed two algorithms, and kept the format
+ * version. The algorithm name resolves the ambiguity: later releases use the three numbers for
+ * collectives, which always name an algorithm, and "dissemination" is not one of gather_v. */
+static void upgrade_operation_of_0_1(hk_tool_event *e)
+{
+    enum { OLD_BARRIER = 11, OLD_SEND = 12, OLD_RECV = 13 };
+    if ((e->op == OLD_BARRIER && strcmp(e->name, "dissemination") == 0) ||
+        ((e->op == OLD_SEND || e->op == OLD_RECV) && !e->name[0]))
+        e->op += 2;
+    if (strcmp(e->name, "two_level") == 0) snprintf(e->name, sizeof e->name, "hierarchical_ring");
+    if (strcmp(e->name, "two_level_direct") == 0)
+        snprintf(e->name, sizeof e->name, "hierarchical_direct");
+}
+
 /* Everything but the end. */
 static bool parse(const uint8_t i[HKI_TRACE_EVENT], hk_tool_event *e)
 {
@@ -116,7 +126,7 @@ static bool parse(const uint8_t i[HKI_TRACE_EVENT], hk_tool_event *e)
     e->seq = hki_get64(i + 40);
     e->bytes = hki_get64(i + 48);
     memcpy(e->name, i + 56, HKI_TRACE_NAME - 1); /* the rest is zero */
-    hki_compat_trace_event(e);
+    if (e->kind == HK_EVENT_OPERATION) upgrade_operation_of_0_1(e);
     if (e->begin_ns > e->started_ns || e->started_ns > e->end_ns ||
         (e->end_ns | e->bytes) >> HKI_TRACE_BITS)
         return false;

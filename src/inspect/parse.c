@@ -4,7 +4,6 @@
 #include "inspect/text.h"
 
 #include "base/value.h"
-#include "compat/compat.h"
 
 #include <ctype.h>
 #include <hocket/unstable/plan.h>
@@ -96,12 +95,6 @@ static bool take(parser *c, const char *word)
     if (isalpha((unsigned char)*word) && c->at + n < c->stop && word_char(c->at[n])) return false;
     c->at += n;
     return true;
-}
-
-/* Takes a keyword in its current spelling or in that of release 0.1. */
-static bool take_keyword(parser *c, const char *keyword)
-{
-    return take(c, keyword) || take(c, hki_compat_keyword(keyword));
 }
 
 static bool expected(parser *c, const char *what)
@@ -264,7 +257,7 @@ static bool uniform_hosts(parser *c, hki_call *call)
         return bad(c, "%u ranks are not a multiple of %u per host", call->ranks, per_host);
     const bool round_robin = take(c, "dealt");
     for (uint32_t r = 0; r < call->ranks; r++)
-        host[r] = hki_compat_host(r, call->ranks, per_host, round_robin);
+        host[r] = round_robin ? r % (call->ranks / per_host) : r / per_host;
     hki_free(c->p->layout);
     call->layout = c->p->layout = hki_layout_new(call->ranks, host);
     return call->layout || no_memory(c);
@@ -452,7 +445,7 @@ static bool value(parser *c, hki_step *s)
     if (take(c, "from")) {
         s->kind = HKI_STEP_RECV;
         if (!rank(c, &s->peer) || !format(c, s->peer)) return false;
-    } else if (take_keyword(c, "reduce")) {
+    } else if (take(c, "reduce") || take(c, "fold")) { /* "fold" and "finish": release 0.1 */
         s->kind = HKI_STEP_REDUCE;
         if (!need(c, "(")) return false;
         do
@@ -464,7 +457,7 @@ static bool value(parser *c, hki_step *s)
         if (!source(c, s, false)) return false;
     }
     while (take(c, ",")) {
-        if (take_keyword(c, "scale"))
+        if (take(c, "scale") || take(c, "finish"))
             s->scale = true;
         else
             return need(c, "send") && peers(c, s);
@@ -526,8 +519,8 @@ static bool line(parser *c)
     uint8_t buf;
     uint64_t ignored;
     const char *start = c->at;
-    if (take_keyword(c, "chunks")) return chunks(c);
-    if (take_keyword(c, "stage")) return stage(c);
+    if (take(c, "chunks") || take(c, "windows")) return chunks(c); /* "windows": release 0.1 */
+    if (take(c, "stage")) return stage(c);
     if (buffer(c, &buf) && digit_next(c)) return blocks(c, buf);
     c->at = start;
     if (digit_next(c) && !number(c, "the step's number", UINT32_MAX, &ignored)) return false;

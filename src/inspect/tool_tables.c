@@ -58,9 +58,9 @@ HK_API int hk_tool_algo_at(size_t i, hk_tool_algo *algo)
                                    a->summary,
                                    spans[a->span],
                                    !!(a->traits & HKI_RANK_ORDER),
-                                   {a->traits & HKI_REDUCES_ONCE    ? 1
-                                    : a->traits & HKI_REDUCES_TWICE ? 2
-                                                                    : 0},
+                                   a->traits & HKI_REDUCES_ONCE    ? 1
+                                   : a->traits & HKI_REDUCES_TWICE ? 2
+                                                                   : 0,
                                    !!(a->traits & HKI_BY_HOST),
                                    !!(a->traits & HKI_BY_SITE)};
             return 1;

@@ -2,7 +2,6 @@
  * Creates, resizes, describes and frees gradient buckets, between steps. */
 #include "train/train.h"
 
-#include "compat/compat.h"
 #include "diag/log.h"
 
 /* What config and its absence mean. The fields that the caller's version has are taken. */
@@ -14,7 +13,6 @@ static hk_status settle(hk_buckets_config *c, const hk_buckets_config *given, co
                                "hk_buckets_create: config.size is %zu: start from HK_BUCKETS_INIT",
                                given->size);
     if (given) memcpy(c, given, hki_min(given->size, sizeof *c));
-    c->op = hki_compat_redop(c->op);
     if (c->op != HK_AVG && c->op != HK_SUM)
         return hki_train_error(b, HK_INVALID,
                                "hk_buckets_create: config.op is neither HK_AVG nor HK_SUM");

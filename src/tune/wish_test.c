@@ -49,8 +49,6 @@ static void test_chosen(void **state)
                 {"Ring", HKI_ALL_REDUCE, "ring"},
                 {"ring, direct", HKI_REDUCE_SCATTER, "direct"},
                 {" ALL_REDUCE : ^ One_Shot ;\r\n", HKI_ALL_REDUCE, "recursive_doubling"},
-                {"two_level", HKI_ALL_REDUCE, "hierarchical_ring"},
-                {"two_level_direct", HKI_ALL_REDUCE, "hierarchical_direct"},
                 {"^one_shot", HKI_ALL_REDUCE, "recursive_doubling"},
                 {"all_reduce:^one_shot,recursive_doubling", HKI_ALL_REDUCE, "direct"},
                 {"all_reduce:^one_shot;all_gather:ring", HKI_ALL_GATHER, "ring"}};

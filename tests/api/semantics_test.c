@@ -154,8 +154,8 @@ static void records(member *s)
         c.dtype = HK_DTYPES;
         OK(s, finish(hk_run(&c), &c));
     }
-    hk_call wrong = {sizeof wrong,  in,  out,     N,    HK_I32, HK_SUM, 0,
-                     HK_OPERATIONS, {1}, s->comm, NULL, NULL};
+    hk_call wrong = {sizeof wrong,  in, out,     N,    HK_I32, HK_SUM, 0,
+                     HK_OPERATIONS, 1,  s->comm, NULL, NULL};
     CHECK(s, hk_run(&wrong) == HK_INVALID && strstr(hk_last_error(s->comm), "operation 9"));
     wrong.size--;
     CHECK(s, hk_run(&wrong) == HK_INVALID && hk_run(NULL) == HK_INVALID);
@@ -168,8 +168,8 @@ static void record_under_way(member *s)
 {
     int32_t x = 1, y = s->rank;
     for (int round = 0; round < 3; round++) {
-        hk_call c = {sizeof c,      &x,  &x,      1,    HK_I32, HK_PROD, 0,
-                     HK_ALL_REDUCE, {1}, s->comm, NULL, NULL};
+        hk_call c = {sizeof c,      &x, &x,      1,    HK_I32, HK_PROD, 0,
+                     HK_ALL_REDUCE, 1,  s->comm, NULL, NULL};
         if (s->rank == 0) {
             CHECK(s, hk_run(&c) == HK_WAIT_EXPIRED && c.request);
             CHECK(s, hk_wait_for(&c.request, 0) == HK_WAIT_EXPIRED);
@@ -181,7 +181,7 @@ static void record_under_way(member *s)
         }
         CHECK(s, x == 1);
     }
-    hk_call c = {sizeof c, &y, &y, 1, HK_I32, HK_SUM, 0, HK_ALL_REDUCE, {1}, s->comm, NULL, NULL};
+    hk_call c = {sizeof c, &y, &y, 1, HK_I32, HK_SUM, 0, HK_ALL_REDUCE, 1, s->comm, NULL, NULL};
     OK(s, hk_group_start(s->comm));
     OK(s, hk_run(&c));
     CHECK(s, !c.request && y == s->rank);

@@ -62,18 +62,18 @@ same 'plan all_reduce ring --hosts 1+1 --rates 0.125,1.25' \
 same 'plan all_reduce ring --cost --alpha 1000 --beta 0.5' \
     plan all_reduce ring --cost --alpha 1ms --beta '500 MB/s'
 
-# --link-rate and --ranks-per-host, against earlier spellings and their abbreviations
+# --link-rate and --ranks-per-host, against earlier spellings
 new='--ranks 4 --ranks-per-host 2 --link-rate 250000000'
 same "plan all_reduce ring --cost $new" plan all_reduce ring --cost --per-host 2 --remote-beta 0.25
-same "sim all_reduce $new" sim all_reduce --ranks 4 --ranks-per 2 --bandwidth 0.25
-same "explain all_reduce 1M $new" explain all_reduce 1M --rank 4 --hosts '0 0 1 1' --lin 2gbit
+same "sim all_reduce $new" sim all_reduce --ranks 4 --ranks-per-host 2 --bandwidth 0.25
+same "explain all_reduce 1M $new" explain all_reduce 1M --ranks 4 --hosts '0 0 1 1' --links 2gbit
 same 'run -n 2 --ranks-per-host 2 printenv HOCKET_HOST_KEY' \
-    run --rank 2 --hosts-of 2 printenv HOCKET_HOST_KEY
-for options in "$new" '--rank 4 --hosts 2+2 --remote-beta 0.25 --l en'; do
+    run --ranks 2 --hosts-of 2 printenv HOCKET_HOST_KEY
+for options in "$new" '--ranks 4 --hosts 2+2 --remote-beta 0.25'; do
     check "show $options" '"hosts": .0, 0, 1, 1.*"remoteBeta": 0.25' \
         "hocket show all_reduce ring $options"
 done
-for command in {doctor,explain,plan,show,sim,top,trace}' --link-rate' {doctor,top,trace}' --li'; do
+for command in {doctor,explain,plan,show,sim,top,trace}' --link-rate' {doctor,top,trace}' --link'; do
     check "$command" 'fast: give .*rate' "hocket $command fast" 2
 done
 for command in 'explain all_reduce 1M' 'sim all_reduce'; do

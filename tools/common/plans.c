@@ -16,12 +16,27 @@ uint32_t plan_hosts(struct argp_state *state, const char *text)
     return ranks;
 }
 
+bool plan_uniform_hosts(uint32_t ranks, uint32_t per_host, bool round_robin,
+                        char text[PLAN_HOSTS_TEXT])
+{
+    text[0] = 0;
+    if (!ranks || ranks > PLAN_HOSTS_TEXT / 5 || !per_host || ranks % per_host) return false;
+    if (per_host == ranks) { /* a single number counts the ranks of the only host */
+        snprintf(text, PLAN_HOSTS_TEXT, "%u", ranks);
+        return true;
+    }
+    for (uint32_t rank = 0, at = 0; rank < ranks; rank++)
+        at += (uint32_t)snprintf(text + at, PLAN_HOSTS_TEXT - at, "%s%u", rank ? " " : "",
+                                 round_robin ? rank % (ranks / per_host) : rank / per_host);
+    return true;
+}
+
 void plan_place(struct argp_state *state, hk_tool_call *call, plan_placement p)
 {
-    static char hosts[HK_TOOL_HOSTS_TEXT];
+    static char hosts[PLAN_HOSTS_TEXT];
     if (!p.per_host) return;
     if (call->hosts) argp_error(state, "--hosts or --ranks-per-host, not both");
-    if (!hk_tool_uniform_hosts(call->ranks, p.per_host, p.round_robin, hosts) && !p.any_ranks)
+    if (!plan_uniform_hosts(call->ranks, p.per_host, p.round_robin, hosts) && !p.any_ranks)
         argp_error(state, "--ranks %u is not a multiple of --ranks-per-host %u", call->ranks,
                    p.per_host);
     call->hosts = hosts;
@@ -37,7 +52,7 @@ hk_tool_uplinks plan_uplinks(void)
 
 const char *plan_with_sites(const char *hosts)
 {
-    static char text[4 * HK_TOOL_HOSTS_TEXT];
+    static char text[4 * PLAN_HOSTS_TEXT];
     if (!plan_sites.text) return hosts;
     if (snprintf(text, sizeof text, "%s sites %s", hosts, plan_sites.text) >= (int)sizeof text)
         tool_fail(TOOL_USAGE, "--hosts and --sites are too long");

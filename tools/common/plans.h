@@ -65,6 +65,11 @@ void plan_print_traffic_header(bool has_sites);
 void plan_print_traffic(const char *name, const hk_tool_traffic *, bool has_sites);
 /* How many ranks the value of --hosts has. */
 uint32_t plan_hosts(struct argp_state *, const char *text);
+/* Writes the call's hosts for `per_host` ranks on every host, in blocks or round-robin. Returns
+ * false and an empty text unless `ranks` is a multiple of `per_host`, and at most 4096. */
+#define PLAN_HOSTS_TEXT (5 * 4096 + 1) /* a space and 4 digits per rank */
+bool plan_uniform_hosts(uint32_t ranks, uint32_t per_host, bool round_robin,
+                        char text[PLAN_HOSTS_TEXT]);
 typedef struct plan_placement {
     uint32_t per_host; /* --ranks-per-host; 0: not given */
     bool round_robin;

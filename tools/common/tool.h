@@ -67,9 +67,6 @@ typedef struct tool_option {
     void (*parse)(struct argp_state *, char *text); /* for any other kind of value */
 } tool_option;
 
-/* Keeps an abbreviation of the preceding option that a newer option would make ambiguous. */
-#define TOOL_ABBREVIATION(name) name, .flags = OPTION_ALIAS | OPTION_HIDDEN
-
 /* A command line. Help texts can have <operations>, <types> and <reductions> in them, which become
  * the names of those that the library has. */
 typedef struct tool_syntax {

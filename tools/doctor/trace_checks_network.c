@@ -127,10 +127,9 @@ static void plan_route(const trace_network *net, trace_route *route)
 {
     const hk_tool_event *e = &route->like;
     hk_tool_op op;
-    char recorded[sizeof e->name];
-    snprintf(recorded, sizeof recorded, "%.*s", (int)strcspn(e->name, " "), e->name);
-    snprintf(route->algorithm, sizeof route->algorithm, "%s", hk_tool_algo_current_name(recorded));
-    hk_tool_call call = {.algorithm = hk_tool_algo_current_name(recorded),
+    snprintf(route->algorithm, sizeof route->algorithm, "%.*s", (int)strcspn(e->name, " "),
+             e->name);
+    hk_tool_call call = {.algorithm = route->algorithm,
                          .ranks = net->ranks,
                          .dtype = (hk_dtype)e->dtype,
                          .redop = HK_SUM,

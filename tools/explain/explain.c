@@ -126,10 +126,6 @@ static void take_one_machine(struct argp_state *state, char *text) { given.rates
 static const tool_option options[] = {
     {"ranks", "N", 1, "number of ranks (4)", .number = &given.call.ranks, .low = 1,
      .high = MOST_RANKS},
-    {TOOL_ABBREVIATION("r")},
-    {TOOL_ABBREVIATION("ra")},
-    {TOOL_ABBREVIATION("ran")},
-    {TOOL_ABBREVIATION("rank")},
     {"wire", "FORMAT", 1, "compress inter-host traffic (`hocket info wire`)",
      .wire = &given.call.wire},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},

@@ -34,7 +34,7 @@ static void check_algo(struct argp_state *state, perf_options *o)
     const char *names[64];
     if (!o->op) argp_error(state, "--algo: %s has no algorithms", o->name);
     const size_t n = tool_algos(o->name, names);
-    o->algo = names[tool_word(state, "--algo", hk_tool_algo_current_name(o->algo), names, n)];
+    o->algo = names[tool_word(state, "--algo", o->algo, names, n)];
 }
 
 static void check_cuda(struct argp_state *state, const perf_options *o)
@@ -101,7 +101,6 @@ static const tool_option options[] = {
     {"factor", "F", 2, "multiply the size by F each time (4), such as 1.25", 'f',
      .parse = take_factor},
     {"dtype", "TYPE", 3, "<types> (f32)", .dtype = &given.dtype},
-    {"d", .flags = OPTION_ALIAS | OPTION_HIDDEN}, /* abbreviated --dtype before --device existed */
     {"redop", "OP", 3, "<reductions> (sum)", .redop = &given.redop},
     {"in-place", NULL, 3, "send and receive buffers are the same", .flag = &given.in_place},
     {"fresh", NULL, 3,

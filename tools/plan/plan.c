@@ -23,7 +23,6 @@ static void take_name(struct argp_state *state, plan_options *o, const char *tex
         o->call.op = o->op.name;
     } else {
         const size_t n = tool_algos(o->op.name, names);
-        text = hk_tool_algo_current_name(text);
         o->call.algorithm = names[tool_word(state, "algorithm", text, names, n)];
     }
 }
@@ -126,7 +125,6 @@ static const tool_option options[] = {
      .flag = &given.cost},
     {"show", "K", 2, "print what each rank holds after its first K steps (up to 64 ranks)",
      .number = &given.show, .high = 1 << 30, .flag = &given.showing},
-    {TOOL_ABBREVIATION("s")},
     {"compare", NULL, 2, "compare all algorithms of the operation", .flag = &given.compare},
     {"chunk", "BYTES", 3,
      "print into how many chunks of this width (bytes of a block) the data is divided",

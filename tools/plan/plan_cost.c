@@ -102,9 +102,9 @@ static void compare(const plan_options *o, uint32_t ranks, size_t bytes)
     hk_tool_cost costs[64];
     hk_tool_traffic traffic[64] = {0};
     double us[64], least = -1;
-    char text[32], hosts[HK_TOOL_HOSTS_TEXT];
+    char text[32], hosts[PLAN_HOSTS_TEXT];
     call.ranks = ranks;
-    if (hk_tool_uniform_hosts(ranks, o->per_host, o->round_robin, hosts))
+    if (plan_uniform_hosts(ranks, o->per_host, o->round_robin, hosts))
         call.hosts = plan_with_sites(hosts);
     call.count = o->counted ? o->count : plan_count(&o->op, o->call.dtype, ranks, bytes);
     printf("%s, %u ranks, %zu %s a %s\n", o->op.name, ranks, call.count, hk_dtype_name(call.dtype),

@@ -88,9 +88,6 @@ static void take_program(struct argp_state *state, char *text)
 static const tool_option options[] = {
     {"ranks", "N", 1, "ranks to start on this machine", 'n', .integer = &given.ranks, .low = 1,
      .high = 4096},
-    {TOOL_ABBREVIATION("ra")},
-    {TOOL_ABBREVIATION("ran")},
-    {TOOL_ABBREVIATION("rank")},
     {"timeout", "S", 1, "end the job after this time (seconds, or 300ms, 5min) with exit code 124",
      .parse = take_timeout},
     {"prefix", NULL, 1, "write \"[rank] \" before each line of output", .flag = &given.prefix},

@@ -266,9 +266,6 @@ static void check(struct argp_state *state)
 static const tool_option options[] = {
     {"ranks", "N", 1, "number of ranks, 2 to 32 (8)", .number = &given.call.ranks, .low = 2,
      .high = MOST_RANKS},
-    {TOOL_ABBREVIATION("ra")},
-    {TOOL_ABBREVIATION("ran")},
-    {TOOL_ABBREVIATION("rank")},
     {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &given.placement.per_host, .low = 1,
      .high = MOST_RANKS},
     {"compare-with", "ALGO", 1, "show this algorithm beside the first one", .text = &given.other},
@@ -276,7 +273,6 @@ static const tool_option options[] = {
      .high = MOST_RANKS - 1},
     {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
     {"lang", "LANG", 1, "language when the page opens: en or zh (en)", .parse = take_language},
-    {TOOL_ABBREVIATION("l")},
     {0},
 };
 

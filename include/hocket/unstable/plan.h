@@ -22,7 +22,7 @@ typedef struct hk_tool_op {
     int collective;   /* 0: send, recv, group */
     int reduces;      /* 0, or over which ranks: see below */
     int rooted;
-    HK_ALIASES(int has_counts, uneven;);
+    int has_counts;
     int in_place; /* send and recv can be the same memory */
     struct {
         int holds;   /* HK_TOOL_*, on a rank that has it */
@@ -54,7 +54,7 @@ typedef struct hk_tool_algo {
                          operators that do not commute */
     /* 1: each result is one reduction over all ranks, and rounds once; 2: a reduction of
      * reductions, twice; 0: not stated */
-    HK_ALIASES(int roundings, folds;);
+    int roundings;
     int by_host;      /* 1: it is for several hosts */
     int by_site;      /* 1: it is for several sites */
 } hk_tool_algo;
@@ -146,9 +146,9 @@ typedef struct hk_tool_report {
     uint64_t proven;   /* bit i: property i */
     hk_tool_cost cost; /* measured */
     uint32_t slots;    /* that a walk in list order needs; 0: no number is enough */
-    HK_ALIASES(int by_reference, rendezvous;); /* messages may be passed by reference */
+    int by_reference;  /* messages may be passed by reference */
     int rank_order;
-    HK_ALIASES(int reduced_once, fold_once;);
+    int reduced_once;
 } hk_tool_report;
 HK_API void hk_tool_plans_check(hk_tool_plans *plans, hk_tool_report *report);
 
@@ -225,16 +225,6 @@ typedef struct hk_tool_simulation {
  * HK_UNSUPPORTED: so many ranks cannot be simulated. */
 HK_API hk_status hk_tool_simulate(const hk_tool_call *call, const hk_tool_cluster *cluster,
                                   hk_tool_simulation *result, char error[HK_TOOL_TEXT]);
-
-/* ---- Input of release 0.1 */
-
-/* Returns the current name of an algorithm that was renamed, otherwise `name` itself. */
-HK_API const char *hk_tool_algo_current_name(const char *name);
-/* Writes hk_tool_call.hosts for `per_host` ranks on every host, in blocks or round-robin. Returns 0
- * and an empty text unless `ranks` is a multiple of `per_host`, and at most 4096. */
-#define HK_TOOL_HOSTS_TEXT (5 * 4096 + 1)
-HK_API int hk_tool_uniform_hosts(uint32_t ranks, uint32_t per_host, int round_robin,
-                                 char text[HK_TOOL_HOSTS_TEXT]);
 
 #ifdef __cplusplus
 }
