@@ -147,16 +147,16 @@ static int check_job(void)
 {
     static doctor_job job; /* its tables live until the process ends */
     static checklist list;
-    char error[HK_TOOL_ERROR_BYTES];
     doctor_version version;
     unsetenv("HOCKET_TRACE"); /* the probes are not the user's job, and may fail harmlessly */
     unsetenv("HOCKET_STATS");
     setenv("HOCKET_FLIGHT_RECORDER", "off", 1);
-    job.bootstrap = hk_tool_bootstrap_open(&job.self, error);
-    doctor_read_version(&job.self, &version);
-    if (job.bootstrap) examine(&job, &version);
-    if (!job.bootstrap || *job.error) {
-        if (job.bootstrap) memcpy(error, job.error, sizeof error);
+    doctor_connect(&job);
+    doctor_read_version(&version);
+    if (job.is_connected) examine(&job, &version);
+    if (*job.error) {
+        char error[sizeof job.error];
+        memcpy(error, job.error, sizeof error);
         snprintf(job.error, sizeof job.error, "rank %u (host %s): %.400s", job.self.rank,
                  version.host, error);
     }
@@ -172,7 +172,7 @@ static int check_job(void)
               stderr);
     /* A launcher ends the job when a rank fails, so none may exit before rank 0 has printed. */
     if (!doctor_barrier(&job) && job.self.rank) usleep(500000);
-    hk_tool_bootstrap_close(job.bootstrap);
+    doctor_disconnect(&job);
     if (!checklist_problems(&list)) return TOOL_OK;
     if (given.verdict_fd < 0) return DOCTOR_PROBLEMS;
     return write(given.verdict_fd, "", 1) == 1 ? TOOL_OK : DOCTOR_PROBLEMS;

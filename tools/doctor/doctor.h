@@ -18,6 +18,15 @@ enum { DOCTOR_NETWORKS = 16, DOCTOR_NAMED = 4 /* most entries of a list in a mes
 enum { DOCTOR_BUSY_PERCENT = 25 };          /* from here on, the load of other programs counts */
 enum { DOCTOR_LONG_ROUND_TRIP_US = 10000 }; /* from here on, a probe may not fill the link */
 
+typedef struct doctor_process {
+    uint32_t rank, ranks;
+    uint32_t rdma;          /* HOCKET_TRANSPORT selects RDMA */
+    char security[8];       /* HOCKET_SECURITY */
+    uint64_t host, machine; /* keys of the host, which HOCKET_HOST_KEY overrides, and the machine */
+    uint64_t init_timeout_us;
+    uint64_t segment_bytes; /* the most shared memory that it can export */
+} doctor_process;
+
 /* The first exchange. All releases must keep this layout. */
 typedef struct doctor_version {
     char release[60], host[64];
@@ -32,7 +41,7 @@ typedef struct doctor_rdma_port {
 
 /* What a rank knows without the others. Limits are UINT64_MAX if there is none. */
 typedef struct doctor_facts {
-    hk_tool_process process;
+    doctor_process process;
     cpu_set_t cpus, cores; /* allowed; a core has the number of its first CPU */
     uint64_t numa_nodes;   /* a bit for each node with an allowed CPU */
     uint32_t threads;      /* OMP_NUM_THREADS, or else PyTorch's default, or 1 */
@@ -54,7 +63,7 @@ typedef struct doctor_result {
     uint32_t unreachable, unreachable_ranks[DOCTOR_NAMED];
     uint32_t cpu_wait_percent; /* of the time in which it was runnable */
     hk_tool_routes routes;
-    char failed_dial[HK_TOOL_DIAL_BYTES];
+    char failed_dial[328]; /* "rank N at ADDRESS port P (ERROR). REMEDY", or "" */
     hk_path_verdict network;
     uint32_t continues; /* the test for packet loss */
 } doctor_result;
@@ -82,9 +91,10 @@ typedef struct doctor_site {
 } doctor_site;
 
 typedef struct doctor_job {
-    hk_tool_bootstrap *bootstrap;
-    hk_tool_process self;
-    char error[HK_TOOL_ERROR_BYTES]; /* why the ranks cannot exchange results; "": they can */
+    bool is_connected;         /* to rank 0 */
+    struct hki_engine *engine; /* kept, so that warnings appear once and not per communicator */
+    doctor_process self;
+    char error[512];                 /* why the ranks cannot exchange results; "": they can */
     doctor_version *versions;        /* by rank, as are the next two */
     doctor_facts *facts;
     doctor_result *results; /* of the connection probe */
@@ -103,7 +113,7 @@ typedef struct doctor_job {
 } doctor_job;
 
 /* ---- doctor_facts.c */
-void doctor_read_version(const hk_tool_process *, doctor_version *);
+void doctor_read_version(doctor_version *);
 /* Fills all but `process`, `given_link` and the load. */
 void doctor_read_facts(doctor_facts *);
 /* Reads how long the calling thread has run, and waited for a CPU; both -1 if unknown. */
@@ -129,7 +139,12 @@ doctor_text doctor_rank_text(const doctor_job *, uint32_t rank); /* "rank 2 (hos
 doctor_text doctor_rate_text(double mb_per_s);                   /* "9.4 Gbit/s" */
 doctor_text doctor_cpus_text(const cpu_set_t *);                 /* "0-3,8" */
 
-/* ---- doctor_probe.c. All ranks call these. They set job->error if a rank is lost */
+/* ---- doctor_bootstrap.c and doctor_probe.c. All ranks call these. They set job->error if a rank
+ * is lost */
+/* Connects to rank 0 at the address that the launcher gives, within HOCKET_INIT_TIMEOUT. Fills
+ * `self` as far as possible in either case. */
+void doctor_connect(doctor_job *);
+void doctor_disconnect(doctor_job *);
 bool doctor_all_gather(doctor_job *, const void *own, void *all, size_t bytes);
 bool doctor_barrier(doctor_job *);
 void doctor_measure_load(doctor_job *, doctor_facts *); /* in doctor_load.c */

@@ -96,7 +96,7 @@ static void report_bootstrap(const doctor_job *job, const char *name, checklist 
     if (job->versions)
         remedy = "all ranks had connected. Unless one has died or is stopped, large packets are "
                  "lost: check that all interfaces and switches have the same MTU";
-    if (!job->bootstrap)
+    if (!job->is_connected)
         remedy = "correct this setting or address: docs/reference/launchers.md#bootstrap";
     if (doctor_security_remedy(job)) remedy = doctor_security_remedy(job);
     if (doctor_version_refused(job)) remedy = same_release;

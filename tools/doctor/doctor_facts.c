@@ -2,7 +2,9 @@
  * Reads what a rank can find out alone: CPUs, quota, limits, interfaces and RDMA ports. */
 #include "doctor.h"
 
+#include "bootstrap/stream.h"
 #include "common/rdma.h"
+#include "os/os.h"
 
 #include <hocket/unstable/cpus.h>
 
@@ -17,12 +19,12 @@
 #define QUOTE(x) #x
 #define RELEASE(major, minor, patch) "release " QUOTE(major) "." QUOTE(minor) "." QUOTE(patch)
 
-void doctor_read_version(const hk_tool_process *self, doctor_version *version)
+void doctor_read_version(doctor_version *version)
 {
     /* volatile keeps it one string in the binary, where a test replaces it. */
     static const char *volatile release = RELEASE(HK_VERSION_MAJOR, HK_VERSION_MINOR,
                                                   HK_VERSION_PATCH);
-    *version = (doctor_version){.protocol = self->protocol};
+    *version = (doctor_version){.protocol = HKI_WIRE_VERSION};
     snprintf(version->release, sizeof version->release, "%s", release);
     gethostname(version->host, sizeof version->host - 1);
 }
@@ -99,23 +101,13 @@ static void read_rdma_ports(doctor_facts *facts)
     hki_free(ports.at);
 }
 
-static bool file_starts_with(const char *path, const char *text)
-{
-    char line[32] = "";
-    FILE *file = fopen(path, "re");
-    if (!file) return false;
-    const bool has_line = fgets(line, sizeof line, file);
-    fclose(file);
-    return has_line && !strncmp(line, text, strlen(text));
-}
-
 void doctor_read_facts(doctor_facts *facts)
 {
+    char setting = 0, congestion[4] = "";
+    hki_file_scan("/proc/sys/net/ipv4/tcp_slow_start_after_idle", "%c", &setting);
+    hki_file_scan("/proc/sys/net/ipv4/tcp_congestion_control", "%3s", congestion);
     /* BBR ignores that setting. */
-    facts->slow_start_after_idle = file_starts_with("/proc/sys/net/ipv4/tcp_slow_start_after_idle",
-                                                    "1") &&
-                                   !file_starts_with("/proc/sys/net/ipv4/tcp_congestion_control",
-                                                     "bbr");
+    facts->slow_start_after_idle = setting == '1' && strcmp(congestion, "bbr") != 0;
     read_cpus(facts);
     facts->open_files = limit_of(RLIMIT_NOFILE, true); /* hocket raises the soft limit */
     facts->file_bytes = limit_of(RLIMIT_FSIZE, false);

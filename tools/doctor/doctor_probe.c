@@ -3,7 +3,10 @@
  * its own communicator, so a failure does not spoil the next one. */
 #include "doctor.h"
 
+#include "comm/lifecycle.h"
 #include "comm/link_update.h"
+#include "diag/path_verdict.h"
+#include "net/control/remote.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -25,29 +28,6 @@ enum {
     RETRY_PAUSE_US = 50000
 };
 
-static uint64_t least(uint64_t a, uint64_t b) { return a < b ? a : b; }
-
-bool doctor_all_gather(doctor_job *job, const void *own, void *all, size_t bytes)
-{
-    /* During the probes, another rank may first have to wait for timeouts of its own. */
-    const uint64_t init_us = least(job->self.init_timeout_us, UINT64_MAX / 8);
-    const uint64_t timeout_us = job->nhosts ? 3 * init_us + 3000000 : init_us;
-    char error[HK_TOOL_ERROR_BYTES];
-    if (*job->error) return false;
-    if (hk_tool_bootstrap_all_gather(job->bootstrap, own, all, bytes, timeout_us, error))
-        return true;
-    snprintf(job->error, sizeof job->error, "%s", error);
-    return false;
-}
-
-bool doctor_barrier(doctor_job *job)
-{
-    char *all = tool_alloc(job->self.ranks);
-    const bool ok = doctor_all_gather(job, "", all, 1);
-    free(all);
-    return ok;
-}
-
 /* Exchanges the results, and returns whether all ranks have succeeded. */
 static bool agree(doctor_job *job, const doctor_result *own, doctor_result *all)
 {
@@ -67,17 +47,21 @@ static void note_error(doctor_result *own, const char *error, uint64_t begin_ns)
 static hk_comm *create(doctor_job *job, bool measure, doctor_result *own)
 {
     hk_config config = HK_CONFIG_INIT;
-    hk_comm *comm;
+    hk_comm *comm = NULL;
     const uint64_t begin_ns = tool_now_ns();
-    config.timeout_us = least(job->self.init_timeout_us, CONNECT_US) + 1000000;
+    config.timeout_us = hki_min(job->self.init_timeout_us, CONNECT_US) + 1000000;
     config.heartbeat_timeout_us = UINT64_MAX;
     setenv("HOCKET_TUNE", measure ? "" : "off", 1); /* never the rates of a tune file */
-    if (hk_tool_bootstrap_comm(job->bootstrap, &comm, &config))
+    if (hki_comm_create_env(&comm, &config)) {
         note_error(own, hk_last_error(NULL), begin_ns);
-    if (comm && measure && !hki_comm_usable(comm))
+        return comm;
+    }
+    if (!job->engine) job->engine = hki_engine_get(&(hk_status){0}, (char[160]){0});
+    if (measure && !hki_comm_usable(comm))
         hki_link_update_now(comm, comm->settings.timeout_us, true);
-    if (comm) hk_tool_routes_read(comm, &own->routes);
-    if (comm && !job->cipher) job->cipher = hk_tool_cipher(comm);
+    hk_tool_routes_read(comm, &own->routes);
+    const hki_job *its = comm->peer_block->job;
+    if (its && its->cipher && !job->cipher) job->cipher = hki_cipher_name(its->cipher);
     return comm;
 }
 
@@ -108,7 +92,7 @@ static void exchange(doctor_job *job, hk_comm *comm, uint8_t *buffers, uint64_t 
     for (uint32_t h = 0; h < job->nhosts; h++) {
         bool pending = false;
         for (int i = 0; i < 2; i++) {
-            const uint64_t left_us = wait_us - least((tool_now_ns() - begin_ns) / 1000, wait_us);
+            const uint64_t left_us = wait_us - hki_min((tool_now_ns() - begin_ns) / 1000, wait_us);
             const hk_status status = hk_wait_for(&requests[h][i], left_us);
             pending |= status == HK_WAIT_EXPIRED;
             if (status && status != HK_WAIT_EXPIRED) note_error(own, hk_last_error(comm), begin_ns);
@@ -145,6 +129,30 @@ static bool leads_host(const doctor_job *job)
     return false;
 }
 
+static void read_failed_dial(hk_comm *comm, doctor_result *own)
+{
+    const hki_routes *routes = &comm->routes;
+    char why[HKI_DIAL_TEXT];
+    hki_lock_take(&comm->engine->lock);
+    for (uint32_t r = 0; r < routes->shape.ranks && routes->remote && !*own->failed_dial; r++)
+        if (routes->remote->ops->explain_unconnected(routes->remote, r, why))
+            snprintf(own->failed_dial, sizeof own->failed_dial, "rank %u at %s", r, why);
+    hki_lock_give(&comm->engine->lock);
+}
+
+/* Returns whether this process has retransmitted a segment to another host. */
+static bool read_network_fault(hk_comm *comm, doctor_result *own)
+{
+    bool has_loss = false;
+    hki_lock_take(&comm->engine->lock);
+    hki_comm_check(comm, hki_now_us());
+    hki_path_verdict(&comm->engine->recorder, &own->network);
+    for (size_t i = 0; i < HK_FLIGHT_OWN_PATHS; i++)
+        has_loss |= comm->engine->recorder.record->history.paths[i].retransmissions != 0;
+    hki_lock_give(&comm->engine->lock);
+    return has_loss;
+}
+
 /* One small message at a time overflows no queue, so a retransmission is the network's fault. */
 static bool test_loss(doctor_job *job, hk_comm *comm, uint8_t *buffers, doctor_result *own,
                       doctor_result *all)
@@ -154,7 +162,7 @@ static bool test_loss(doctor_job *job, hk_comm *comm, uint8_t *buffers, doctor_r
         for (int i = 0; i < LOSS_ROUNDS && leads_host(job) && !own->unreachable; i++)
             exchange(job, comm, buffers, CONNECT_US, own);
         const uint64_t ms = (tool_now_ns() - begin_ns) / 1000000;
-        const bool has_loss = hk_tool_network_fault(comm, &own->network);
+        const bool has_loss = read_network_fault(comm, own);
         own->continues = ms < MAX_LOSS_TEST_MS &&
                          (has_loss || ms < LOSS_TEST_MS || rounds < LOSS_TEST_ROUNDS);
         if (!agree(job, own, all)) return false;
@@ -172,12 +180,12 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
     hk_comm *comm = create(job, false, &own);
     bool ok = agree(job, &own, all);
     if (ok && leads_host(job))
-        exchange(job, comm, buffers, least(job->self.init_timeout_us, wait_us), &own);
+        exchange(job, comm, buffers, hki_min(job->self.init_timeout_us, wait_us), &own);
     /* A buffered send completes before its connection fails, so wait for the receivers. */
     if (ok && doctor_barrier(job) && leads_host(job)) {
         hk_tool_routes_read(comm, &own.routes);
-        hk_tool_failed_dial(comm, own.failed_dial);
-        hk_tool_network_fault(comm, &own.network);
+        read_failed_dial(comm, &own);
+        read_network_fault(comm, &own);
     }
     ok = ok && agree(job, &own, all);
     if (ok) reduce(job, comm, &own);
@@ -194,7 +202,7 @@ static bool connects(doctor_job *job, uint64_t wait_us, doctor_result *all)
 
 static void record_rate(doctor_host *host, uint32_t rate)
 {
-    if (rate > host->mb_per_s) host->mb_per_s = (uint32_t)least(rate, host->best_mb_per_s);
+    if (rate > host->mb_per_s) host->mb_per_s = (uint32_t)hki_min(rate, host->best_mb_per_s);
     if (rate > host->best_mb_per_s) host->best_mb_per_s = rate;
 }
 
@@ -305,7 +313,7 @@ static void confirm_problems(doctor_job *job, const char *user_filter)
         confirmed = rate > 1.1 * known ? 0 : confirmed + repeated;
         if (!other_is_faster || i > CONFIRMATIONS) continue;
         use_subnet(job->fastest);
-        job->fastest_mb_per_s = (uint32_t)least(job->fastest_mb_per_s, measure(job, false));
+        job->fastest_mb_per_s = (uint32_t)hki_min(job->fastest_mb_per_s, measure(job, false));
     }
 }
 

@@ -2,6 +2,8 @@
  * Measures how busy the library's threads are during large collectives. */
 #include "doctor.h"
 
+#include "comm/comm.h"
+
 #include <semaphore.h>
 #include <stdlib.h>
 #include <string.h>
@@ -50,8 +52,10 @@ static doctor_thread_load measure(hk_comm *comm, void *data)
     if (!is_warm || !reduce_in_background(comm, data, CALLS)) return load;
     const double seconds = (double)(tool_now_ns() - begin_ns) / 1e9,
                  busy = (double)(clock() - cpu_before) / CLOCKS_PER_SEC / seconds;
-    load.threads = hk_tool_threads(comm, &load.cpus);
-    const uint32_t usable = load.cpus < load.threads ? load.cpus : load.threads;
+    const hki_peer *self = comm->routes.peers[comm->routes.shape.rank];
+    load.threads = comm->tasks.cache.split_bytes[0] ? self->threads.count : 1;
+    load.cpus = self->cpus;
+    const uint32_t usable = (uint32_t)hki_min(load.cpus, load.threads);
     load.busy_percent = busy >= usable ? 100 : (uint32_t)(100 * busy / usable);
     load.mb_per_s = (uint32_t)((double)(sent_bytes(comm) - before) / seconds / 1e6);
     return load;
