@@ -47,11 +47,10 @@ uint32_t hki_failure_blocked_peer(hki_failure *f, hki_tasks *tasks, uint64_t now
     bool is_waiting = false;
     for (uint32_t r = 0; routes->remote && !hki_has_failed(tasks) && r < routes->shape.ranks; r++) {
         char text[HKI_TEXT];
-        bool is_final;
-        if (!hki_peer_is_blocked(routes, r, now_us, &is_final) || !is_needed(tasks, r, task))
-            continue;
+        const unsigned flags = hki_peer_status(routes, r, now_us);
+        if (!(flags & HKI_IS_BLOCKED) || !is_needed(tasks, r, task)) continue;
         const hk_request *t = *task;
-        if (is_final || times_out_soon(t, now_us)) return r;
+        if (flags & HKI_STAYS_BLOCKED || times_out_soon(t, now_us)) return r;
         is_waiting = true;
         if (!f->is_blocked && !f->isolated && t && t->issued_us &&
             now_us > t->issued_us + WARN_US && hki_dial_text(routes, r, text))

@@ -53,12 +53,11 @@ static exit_kind classify(const hki_failure *f, const hki_tasks *tasks, uint32_t
     if (status) return status == -1 ? CLEAN : CRASH;
     if (tasks->teardown >= HKI_PARTING) return UNKNOWN; /* its goodbye may have been lost */
     if (f->silence_us) return CRASH;                    /* fail-fast */
-    hki_board *remote = tasks->routes->remote;
-    if (state == HKI_DISCONNECTED && remote && remote->ops->is_disconnected(remote, rank))
-        return CRASH;
+    const unsigned flags = hki_peer_status(tasks->routes, rank, now_us);
+    if (state == HKI_DISCONNECTED && flags & HKI_IS_DISCONNECTED) return CRASH;
     /* Another machine sees no exit status. There a process has crashed if a stream ends without
      * an announcement. A reset proves nothing: after an outage it discards the announcement. */
-    const bool unannounced = state == HKI_REFUSES && tasks->routes->peers[rank]->unannounced &&
+    const bool unannounced = state == HKI_REFUSES && flags & HKI_IS_UNANNOUNCED &&
                              !same_machine(tasks->routes, rank);
     return unannounced && hki_peer_gone(tasks->routes, rank, now_us) ? CRASH : UNKNOWN;
 }

@@ -248,9 +248,8 @@ static hki_presence presence_of_lost(const hki_failure *f, const hki_tasks *task
                                      uint64_t now_us)
 {
     const hki_presence presence = presence_of(tasks, rank, 0, now_us);
-    hki_board *b = hki_routes_board(tasks->routes, rank);
     /* A host that refuses is reachable, so its other ranks may live. */
-    if (presence == HKI_UNREACHABLE && b->ops->is_refusing && b->ops->is_refusing(b, rank))
+    if (presence == HKI_UNREACHABLE && hki_peer_status(tasks->routes, rank, 0) & HKI_IS_REFUSING)
         return HKI_REFUSES;
     if (!f->silence_us && presence == HKI_UNREACHABLE && hki_peer_gone(tasks->routes, rank, now_us))
         return presence;
@@ -262,7 +261,8 @@ void hki_failure_describe_loss(const hki_failure *f, const hki_tasks *tasks, uin
                                uint64_t now_us, hki_failure_detail *c)
 {
     const hki_routes *routes = tasks->routes;
-    if (hki_peer_is_blocked(routes, culprit, now_us, &(bool){false}) &&
+    const unsigned flags = hki_peer_status(routes, culprit, now_us);
+    if (flags & HKI_IS_BLOCKED &&
         routes->remote->ops->explain_unconnected(routes->remote, culprit, c->cause)) {
         c->lost.presence = HKI_NO_DATA_PATH;
         c->lost.is_blocked = true;
@@ -272,7 +272,7 @@ void hki_failure_describe_loss(const hki_failure *f, const hki_tasks *tasks, uin
     const uint64_t moment_us = least_silence_us(f);
     c->lost.presence = presence;
     c->lost.end = hki_launcher_end(routes->peers[culprit]->pid);
-    if (routes->peers[culprit]->exit_code) c->lost.end = -1 - routes->peers[culprit]->exit_code;
+    if (flags & HKI_EXIT_CODE) c->lost.end = -1 - (int)(flags & HKI_EXIT_CODE);
     hki_rank_set lost = {0}, witnesses = {0};
     for (uint32_t r = 0; r < routes->shape.ranks; r++) {
         const hki_bulletin *its = routes->local->ops->bulletin(routes->local, r);

@@ -27,9 +27,7 @@ typedef struct receiver {
 
 static bool may_have_ended(const hki_routes *routes, uint32_t rank)
 {
-    hki_board *remote = routes->remote;
-    return routes->peers[rank]->exits || remote->ops->has_ended(remote, rank) ||
-           remote->ops->is_reconnecting(remote, rank);
+    return hki_peer_status(routes, rank, 0) & (HKI_EXITS | HKI_HAS_ENDED | HKI_IS_RECONNECTING);
 }
 
 static bool has_verdict(void *arg)
@@ -103,9 +101,7 @@ static hk_status peer_gone(const hki_failure *f, const hki_tasks *tasks, uint32_
     if (rank == hki_failure_other_end(&f->report, routes->shape.rank)) return HK_PEER_LOST;
     hk_status status = hki_p2p_lost(&tasks->p2p, rank);
     if (!status) status = hki_peer_gone(routes, rank, now_us);
-    bool is_final;
-    if (!status && hki_peer_is_blocked(routes, rank, now_us, &is_final) && is_final)
-        status = HK_PEER_LOST;
+    if (!status && hki_peer_status(routes, rank, now_us) & HKI_STAYS_BLOCKED) status = HK_PEER_LOST;
     const hki_bulletin *its = broken_peer(routes, rank);
     const hk_status first = (hk_status)f->report.status;
     if (hki_failure_ended_rank(&f->report) == rank) {

@@ -68,9 +68,6 @@ typedef struct hki_peer {
     hki_view *view; /* its segment as seen here; NULL: no shared memory with it */
     uint64_t suspected_us; /* start of a silence that has been logged; 0: none */
     int32_t exit_status;   /* as hki_exit_status, once known */
-    bool exits;            /* it has announced a clean exit over the network */
-    uint8_t exit_code;     /* in that announcement */
-    bool unannounced;      /* a stream from it arrived whole, and ended without a goodbye */
     uint64_t warn_exit_us; /* when to warn that it may have crashed; 0: unset; UINT64_MAX: done */
 } hki_peer;
 

@@ -75,11 +75,10 @@ static inline hki_presence hki_peer_state(const hki_routes *r, uint32_t rank, ui
     hki_board *b = hki_routes_board(r, rank);
     return b->ops->presence(b, rank, now_us, since_us ? since_us : &(uint64_t){0});
 }
-static inline bool hki_peer_is_blocked(const hki_routes *r, uint32_t rank, uint64_t now_us,
-                                       bool *is_final)
+static inline unsigned hki_peer_status(const hki_routes *r, uint32_t rank, uint64_t now_us)
 {
     hki_board *b = hki_routes_board(r, rank);
-    return b->ops->is_blocked && b->ops->is_blocked(b, rank, now_us, is_final);
+    return b->ops->status ? b->ops->status(b, rank, now_us) : 0;
 }
 static inline bool hki_peer_calls(const hki_routes *r, uint32_t rank, uint64_t *entered,
                                   uint64_t *finished)

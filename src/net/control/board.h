@@ -22,6 +22,21 @@ typedef enum hki_presence {
     HKI_NO_DATA_PATH  /* only in reports: the transport cannot reach it */
 } hki_presence;
 
+/* What the connections to a rank on another host have shown. */
+enum {
+    HKI_EXIT_CODE = 0xff,         /* with HKI_EXITS */
+    HKI_EXITS = 1 << 8,           /* its process has announced a clean exit */
+    HKI_HAS_ENDED = 1 << 9,       /* it has left, or is lost */
+    HKI_IS_UNANNOUNCED = 1 << 10, /* a stream from it has ended without a goodbye */
+    /* A connection has broken, and its host has yet to accept or refuse a new one. Until then, a
+     * dead rank looks like a connection that a proxy has closed. */
+    HKI_IS_RECONNECTING = 1 << 11,
+    HKI_IS_DISCONNECTED = 1 << 12, /* it has confirmed that a connection cannot be reopened */
+    HKI_IS_REFUSING = 1 << 13,     /* its port refuses, which may not yet prove a loss */
+    HKI_IS_BLOCKED = 1 << 14,   /* it could never be dialed, and has not connected back as asked */
+    HKI_STAYS_BLOCKED = 1 << 15 /* and its port refuses, and it has had enough time */
+};
+
 /* Only the local side has `needed`, and only the remote one `tell_wait` and all after `leave`.
  * The engine's lock is held in all but `bulletin`. None waits, but `fail` and `leave` for a moment.
  * Calls and whom a rank waits for are what it said: they are not validated. */
@@ -63,20 +78,11 @@ typedef struct hki_board_ops {
     /* Queues a message for hki_transport.on_setup at rank. Messages arrive in order unless the rank
      * ends. Returns false if it cannot yet: retry after the next progress. */
     bool (*send_setup)(hki_board *, uint32_t rank, const uint8_t message[HKI_SETUP_BYTES]);
-    /* Returns whether rank has left or is lost. Unlike `gone`, it sends and awaits nothing. */
-    bool (*has_ended)(hki_board *, uint32_t rank);
+    /* Returns the flags above. Unlike `gone`, it sends and awaits nothing. Only HKI_IS_BLOCKED
+     * depends on the time. */
+    unsigned (*status)(hki_board *, uint32_t rank, uint64_t now_us);
     /* Returns at least the `overtaker` that rank had when it sent what has arrived from it. */
     uint64_t (*overtaker)(hki_board *, uint32_t rank);
-    /* Returns whether a connection to rank has broken, and its host has yet to accept or refuse a
-     * new one. Until then, a dead rank looks like a connection that a proxy has closed. */
-    bool (*is_reconnecting)(hki_board *, uint32_t rank);
-    /* Returns whether rank itself has confirmed that a connection cannot be reopened. */
-    bool (*is_disconnected)(hki_board *, uint32_t rank);
-    /* Returns whether rank's port refuses, even if that does not yet prove a loss. */
-    bool (*is_refusing)(hki_board *, uint32_t rank);
-    /* Returns whether rank could never be dialed, and has not connected back although it was asked
-     * to. Sets `*is_final` if its port refuses, and it has had enough time. */
-    bool (*is_blocked)(hki_board *, uint32_t rank, uint64_t now_us, bool *is_final);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
     /* Returns the shortest round trip of that connection, or 0 if it is unknown. */
@@ -109,6 +115,11 @@ struct hki_seal;
 void hki_control_keep_bootstrap(hki_board *remote, uint32_t rank, int fd, struct hki_seal *seal);
 /* Passes on the latency and the streams that the bootstrap has found. */
 void hki_control_set_shape(hki_board *remote, const hki_shape *);
+
+static inline bool hki_board_has_ended(hki_board *remote, uint32_t rank)
+{
+    return remote->ops->status(remote, rank, 0) & HKI_HAS_ENDED;
+}
 
 static inline void hki_board_revoke(const hki_board *b)
 {

@@ -72,8 +72,9 @@ bool hki_remote_is_unannounced(const hki_control *t, uint64_t token)
         for (const hki_remote *c = job->groups; c; c = c->next)
             for (uint32_t rank = 0; rank < c->tcp.shape.ranks; rank++)
                 if (c->tcp.peers[rank]->token == token)
-                    return !c->tcp.peers[rank]->exits && !c->others[rank].left &&
-                           (c->tcp.peers[rank]->unannounced || hki_remote_refused_us(c, rank));
+                    return !hki_tcp_process(&c->tcp, rank)->exits && !c->others[rank].left &&
+                           (hki_tcp_process(&c->tcp, rank)->unannounced ||
+                            hki_remote_refused_us(c, rank));
     return false;
 }
 
@@ -94,15 +95,13 @@ static uint64_t grace_us(const hki_remote *c) { return HKI_GRACE_US + c->control
  * opens it, but the process. */
 static bool fails_to_reopen(hki_remote *c, uint32_t rank)
 {
-    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
     const hki_link *l = hki_remote_link(c, rank);
     if (!p->reset_us || !p->redialed_us || p->state != HKI_PROCESS_OPEN ||
         (l && l->state != HKI_DIALING))
         return false;
-    const hki_tcp_other *other = hki_tcp_process(&c->tcp, rank);
-    const bool was_busy = other->cut_us + HKI_GRACE_US > p->reset_us;
-    const bool is_suspect = l ? !l->is_reverse && other->refusals_are_final &&
-                                    (was_busy || l->refused)
+    const bool was_busy = p->cut_us + HKI_GRACE_US > p->reset_us;
+    const bool is_suspect = l ? !l->is_reverse && p->refusals_are_final && (was_busy || l->refused)
                               : was_busy;
     if (hki_now_us() <= (is_suspect ? p->redialed_us + grace_us(c) : p->reset_us + REOPEN_US))
         return false;
@@ -115,7 +114,7 @@ static bool fails_to_reopen(hki_remote *c, uint32_t rank)
 void hki_remote_probe_broken(hki_remote *c)
 {
     for (uint32_t r = 0; c->job->has_broken && r < c->tcp.shape.ranks; r++) {
-        hki_remote_process *p = hki_remote_process_of(c, r);
+        hki_remote_process *p = hki_tcp_process(&c->tcp, r);
         if (c->others[r].left || !(c->others[r].lost_us || p->has_broken)) continue;
         if (fails_to_reopen(c, r)) {
             hki_job_lose(c->job, c->tcp.peers[r]->process, p->reset_us);
@@ -175,7 +174,7 @@ static void look(hki_remote *c, uint32_t rank, uint64_t now_us)
     if (s && !c->board.transport->on_setup) hki_hub_replace_silent(c->job, l, now_us);
     const uint64_t every_us = interval_us(c, rank, now_us);
     if (!s && (!k->answered_us || now_us >= k->answered_us + every_us)) {
-        s = hki_remote_process_of(c, rank);
+        s = hki_tcp_process(&c->tcp, rank);
         s->asked_us = s->looked_us = now_us;
         s->acknowledged_us = 0;
     }
@@ -215,9 +214,9 @@ static bool has_answered(const hki_remote_process *p, const hki_link *l)
 bool hki_remote_awaits_answer(const hki_remote *c, uint32_t rank, uint64_t now_us)
 {
     const hki_remote_peer *k = &c->others[rank];
-    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
     const hki_link *l = hki_remote_link(c, rank);
-    return !k->left && !k->disconnected && !c->tcp.peers[rank]->exits && p->broken_us && l &&
+    return !k->left && !k->disconnected && !p->exits && p->broken_us && l &&
            (l->state == HKI_PROVING || l->state == HKI_GREETING) && !l->was_rejected &&
            !has_answered(p, l) && now_us < k->lost_us + ANSWER_US + grace_us(c);
 }
@@ -255,7 +254,7 @@ uint64_t hki_remote_lost_since(const hki_remote *c, uint32_t rank)
 {
     if (c->others[rank].left) return 0;
     if (c->others[rank].lost_us) return c->others[rank].lost_us;
-    return hki_remote_process_of(c, rank)->has_broken ? hki_remote_refused_us(c, rank) : 0;
+    return hki_tcp_process(&c->tcp, rank)->has_broken ? hki_remote_refused_us(c, rank) : 0;
 }
 
 /* Who asks for a rank and gets no answer sees whether its host has taken the question: the kernel
@@ -271,11 +270,11 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
     const uint64_t refused_us = hki_remote_refused_us(c, rank);
     if (k->left || !l) return HKI_PRESENT;
     *since_us = hki_remote_lost_since(c, rank);
-    if (*since_us && c->tcp.peers[rank]->exits) return HKI_EXITED;
+    const hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
+    if (*since_us && p->exits) return HKI_EXITED;
     if (k->disconnected) return HKI_DISCONNECTED;
     if (*since_us && refused_us) return HKI_REFUSES;
     /* A proxy accepts connections to a process that has died. */
-    const hki_remote_process *p = hki_remote_process_of(c, rank);
     if (*since_us && l->state == HKI_DIALING)
         return l->was_rejected ? HKI_REFUSES : HKI_UNREACHABLE;
     if (*since_us) return has_answered(p, l) ? HKI_DISCONNECTED : HKI_REFUSES;

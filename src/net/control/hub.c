@@ -35,7 +35,7 @@ void hki_hub_open(hki_remote_job *job)
 
 static bool is_alive(const hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
-    const uint64_t confirmed_us = job->processes[process].confirmed_us;
+    const uint64_t confirmed_us = job->tcp.processes[process].confirmed_us;
     return link_up(job, process) || (confirmed_us && now_us < confirmed_us + LINK_US);
 }
 
@@ -43,7 +43,7 @@ void hki_hub_on_blocked(const hki_link *l, bool is_refused)
 {
     hki_remote_job *job = hki_tcp_job(l->comm);
     const uint32_t process = hki_link_process(l), self = job->tcp.shape.rank;
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     const uint64_t now_us = hki_now_us();
     if (is_refused && p->state == HKI_PROCESS_OPEN)
         hki_job_set_state(job, process, HKI_PROCESS_REFUSING);
@@ -61,7 +61,7 @@ void hki_hub_on_blocked(const hki_link *l, bool is_refused)
 static void forward_request(hki_remote_job *job, hki_link *from, const hki_frame *f)
 {
     const uint32_t process = (uint32_t)f->seq;
-    const hki_reachability state = job->processes[process].state;
+    const hki_reachability state = job->tcp.processes[process].state;
     hki_link *to = link_up(job, process);
     hki_frame reply = {.kind = HKI_FRAME_PROCESS, .seq = process, .extra = HKI_PROCESS_IS_ALIVE};
     if (state >= HKI_PROCESS_REFUSED)
@@ -75,7 +75,7 @@ static void forward_request(hki_remote_job *job, hki_link *from, const hki_frame
 
 static void record_reply(hki_remote_job *job, uint32_t process, uint32_t reply)
 {
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     if (reply == HKI_PROCESS_IS_ALIVE) {
         p->confirmed_us = hki_now_us();
         hki_query_hide(job, process);
@@ -90,10 +90,10 @@ static bool on_request_received(hki_remote_job *job, const hki_link *from, const
 {
     const uint32_t self = job->tcp.shape.rank;
     if (f->seq == self || f->fingerprint >= job->tcp.shape.ranks) return false;
-    hki_remote_process *p = &job->processes[f->seq];
+    hki_remote_process *p = &job->tcp.processes[f->seq];
     if (f->fingerprint == self) p->replied_us = hki_now_us();
     /* It counts as a heartbeat: a blocked pair concerns only the calls that need it. */
-    if (f->fingerprint == self && !job->tcp.others[f->seq].address) p->asked_us = 0;
+    if (f->fingerprint == self && !p->address) p->asked_us = 0;
     hki_link *to = f->seq == from->peer ? link_up(job, (uint32_t)f->fingerprint) : NULL;
     if (to) hki_link_note(to, f, NULL);
     return true;
@@ -138,11 +138,10 @@ static uint64_t with_round_trips(const hki_remote_job *job, uint64_t us)
  * end of a busy link, so that needs no wait. */
 static void decide(hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
-    const hki_remote_process *p = &job->processes[process];
+    const hki_remote_process *p = &job->tcp.processes[process];
     const bool lives = is_alive(job, process, now_us);
-    const uint64_t cut_us = job->tcp.others[process].cut_us;
     const bool is_late = now_us > p->since_us + with_round_trips(job, lives ? REVERSE_US : LINK_US);
-    if (!lives && p->has_broken && (is_late || (cut_us && cut_us + HUB_US > p->since_us)))
+    if (!lives && p->has_broken && (is_late || (p->cut_us && p->cut_us + HUB_US > p->since_us)))
         hki_job_set_state(job, process, HKI_PROCESS_REFUSED);
     else if (is_late)
         hki_job_set_state(job, process, HKI_PROCESS_BLOCKED);
@@ -150,7 +149,7 @@ static void decide(hki_remote_job *job, uint32_t process, uint64_t now_us)
 
 static void check_bootstrap_link(hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     uint8_t code = 0;
     const hki_bootstrap_end end = hki_bootstrap_link_read(p, &code);
     if (end == HKI_BOOTSTRAP_UNNEEDED) return;
@@ -166,7 +165,7 @@ static void check_bootstrap_link(hki_remote_job *job, uint32_t process, uint64_t
  * firewall that drops, or a proxy that accepts, nothing else shows its death. */
 static void await_answer(hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     const hki_link *l = hki_job_link(job, process);
     if (link_up(job, process)) p->broken_us = 0;
     if (!p->broken_us || !p->redialed_us || p->state >= HKI_PROCESS_REFUSED ||
@@ -183,7 +182,7 @@ static void await_answer(hki_remote_job *job, uint32_t process, uint64_t now_us)
 /* The delay keeps a job that ends from dialing one process after another. */
 static bool can_be_hub(const hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
-    const hki_remote_process *p = &job->processes[process];
+    const hki_remote_process *p = &job->tcp.processes[process];
     return p->state == HKI_PROCESS_OPEN || link_up(job, process) ||
            (p->state != HKI_PROCESS_BLOCKED && now_us < p->since_us + HUB_US);
 }
@@ -192,13 +191,13 @@ void hki_hub_check(hki_remote_job *job, uint64_t now_us)
 {
     for (uint32_t p = 0; p < job->tcp.shape.ranks; p++) {
         check_bootstrap_link(job, p, now_us);
-        if (job->processes[p].state == HKI_PROCESS_REFUSING) decide(job, p, now_us);
-        if (job->processes[p].broken_us) await_answer(job, p, now_us);
+        if (job->tcp.processes[p].state == HKI_PROCESS_REFUSING) decide(job, p, now_us);
+        if (job->tcp.processes[p].broken_us) await_answer(job, p, now_us);
     }
     for (job->hub = 0; !can_be_hub(job, job->hub, now_us);)
         job->hub++; /* at most up to this process */
     if (now_us > job->created_us + HUB_US && hki_job_is_remote(job, job->hub) &&
-        job->processes[job->hub].state == HKI_PROCESS_OPEN && !link_up(job, job->hub) &&
+        job->tcp.processes[job->hub].state == HKI_PROCESS_OPEN && !link_up(job, job->hub) &&
         hki_tcp_has_spare_descriptors())
         hki_job_dial(job, job->hub);
 }
@@ -208,7 +207,7 @@ void hki_hub_check(hki_remote_job *job, uint64_t now_us)
  * old one for a death. */
 void hki_hub_replace_silent(hki_remote_job *job, hki_link *l, uint64_t now_us)
 {
-    hki_remote_process *p = &job->processes[l->peer];
+    hki_remote_process *p = &job->tcp.processes[l->peer];
     const hki_link *in = job->tcp.in[hki_tcp_at(&job->tcp, 0, l->peer, 0)];
     if ((job->hub != l->peer && job->hub != job->tcp.shape.rank) || !l->out || l->state != HKI_UP ||
         (in && in->state == HKI_UP) || !hki_job_is_remote(job, l->peer) ||
@@ -225,13 +224,9 @@ void hki_hub_replace_silent(hki_remote_job *job, hki_link *l, uint64_t now_us)
     hki_tcp_dial_next(l);
 }
 
-bool hki_remote_is_blocked(hki_board *b, uint32_t rank, uint64_t now_us, bool *is_final)
+bool hki_hub_awaits_connection(const hki_remote_job *job, const hki_remote_process *p,
+                               uint64_t now_us)
 {
-    const hki_remote *c = hki_remote_of(b);
-    const uint32_t process = c->tcp.peers[rank]->process;
-    const hki_remote_process *p = &c->job->processes[process];
-    *is_final = p->state == HKI_PROCESS_BLOCKED;
-    return *is_final ||
-           (!c->job->tcp.others[process].address && p->state < HKI_PROCESS_REFUSED &&
-            p->replied_us && now_us < p->replied_us + with_round_trips(c->job, REPLY_US));
+    return !p->address && p->state < HKI_PROCESS_REFUSED && p->replied_us &&
+           now_us < p->replied_us + with_round_trips(job, REPLY_US);
 }

@@ -15,7 +15,7 @@
 static void free_job(hki_remote_job *job)
 {
     hki_tcp_leave(&job->tcp);
-    hki_free(job->processes);
+    hki_free(job->tcp.processes);
     hki_free(job->peers);
     hki_free(job->peer);
     hki_free(job);
@@ -33,10 +33,10 @@ hki_remote_job *hki_job_join(hki_control *t, const hki_joining *j, bool *is_new)
     job->tcp = (hki_tcp_comm){.tcp = &t->tcp, .control = &job->tcp};
     job->tcp.shape =
         (hki_shape){.uid = ~j->shape->uid, .ranks = n, .rank = j->shape->rank, .slots = 1};
-    job->processes = hki_alloc(n * sizeof *job->processes);
+    job->tcp.processes = hki_alloc(n * sizeof *job->tcp.processes);
     job->peer = hki_alloc_unset(n * sizeof *job->peer);
     job->peers = hki_alloc(n * sizeof(hki_peer *));
-    const bool has_memory = job->processes && job->peer && job->peers;
+    const bool has_memory = job->tcp.processes && job->peer && job->peers;
     for (uint32_t p = 0; has_memory && p < n; p++) {
         HKI_ASSERT(j->peers[p]->process == p);
         job->peer[p] = *j->peers[p];
@@ -48,7 +48,7 @@ hki_remote_job *hki_job_join(hki_control *t, const hki_joining *j, bool *is_new)
         return NULL;
     }
     for (uint32_t p = 0; p < n; p++)
-        job->tcp.others[p].refusals_are_final = !hki_job_is_remote(job, p);
+        job->tcp.processes[p].refusals_are_final = !hki_job_is_remote(job, p);
     job->next = t->jobs;
     return t->jobs = job;
 }
@@ -63,7 +63,7 @@ void hki_job_leave(hki_remote_job *job)
                            NULL);
     hki_tcp_flush(&job->tcp);
     for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
-        hki_bootstrap_link_end(&job->processes[p], HKI_BOOTSTRAP_LEFT, 0);
+        hki_bootstrap_link_end(&job->tcp.processes[p], HKI_BOOTSTRAP_LEFT, 0);
     t->ended[t->nended++ % HKI_ENDED] = (hki_stored_report){.uid = job->tcp.shape.uid,
                                                             .rank = job->tcp.shape.rank};
     hki_remote_job **at = &t->jobs;
@@ -119,7 +119,7 @@ static bool is_refused_by_proxy(const hki_remote_job *job, const hki_link *l)
  * and no sweep runs after a failure. */
 hki_link *hki_job_dial(hki_remote_job *job, uint32_t process)
 {
-    const hki_remote_process *p = &job->processes[process];
+    const hki_remote_process *p = &job->tcp.processes[process];
     if (p->state == HKI_PROCESS_LEFT) return hki_job_link(job, process);
     hki_link *l = hki_tcp_dial_rank(&job->tcp, process, 0, 0);
     if (l && l->fd < 0 && p->state == HKI_PROCESS_OPEN) {
@@ -179,7 +179,7 @@ bool hki_remote_note(const hki_remote *c, uint32_t rank, hki_link *l, const hki_
 
 hki_remote_process *hki_job_silent(const hki_remote_job *job, uint32_t process, uint64_t now_us)
 {
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     if (now_us > p->looked_us + HKI_REST_US) p->asked_us = 0;
     return p->asked_us ? p : NULL;
 }
@@ -202,25 +202,26 @@ void hki_remote_record_leave(hki_remote *c, uint32_t rank)
 
 void hki_job_set_state(hki_remote_job *job, uint32_t process, hki_reachability state)
 {
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     if (p->state == HKI_PROCESS_LEFT) return;
     if (p->state != state) p->since_us = hki_now_us();
     p->state = state;
-    if (state >= HKI_PROCESS_REFUSED) job->tcp.others[process].refusals_are_final = true;
+    if (state >= HKI_PROCESS_REFUSED) p->refusals_are_final = true;
     if (state == HKI_PROCESS_REFUSED) hki_job_lose(job, process, p->reset_us);
     for (hki_remote *c = job->groups; c && state == HKI_PROCESS_LEFT; c = c->next)
         hki_remote_record_leave(c, hki_remote_rank_of(c, process));
 }
 
-/* An exit also concerns the communicators that have no link to that process. */
+/* An exit also concerns the jobs that have no link to that process. */
 void hki_remote_record_exit(const hki_tcp *t, uint64_t token, bool announced, uint8_t code)
 {
-    for (const hki_tcp_comm *c = t->comms; c; c = c->next)
-        for (uint32_t r = 0; r < c->shape.ranks; r++) {
-            if (c->peers[r]->token != token) continue;
-            c->peers[r]->exits |= announced;
-            if (announced) c->peers[r]->exit_code = code;
-            c->peers[r]->unannounced |= !announced;
+    for (const hki_remote_job *job = ((const hki_control *)t)->jobs; job; job = job->next)
+        for (uint32_t r = 0; r < job->tcp.shape.ranks; r++) {
+            hki_remote_process *p = &job->tcp.processes[r];
+            if (job->peer[r].token != token) continue;
+            p->exits |= announced;
+            if (announced) p->exit_code = code;
+            p->unannounced |= !announced;
         }
 }
 
@@ -239,7 +240,7 @@ void hki_remote_record_break(const hki_link *l)
 {
     if (!l->comm || l->goodbye) return;
     hki_remote_job *job = hki_tcp_job(l->comm);
-    hki_remote_process *p = &job->processes[hki_link_process(l)];
+    hki_remote_process *p = hki_link_peer(l);
     hki_remote *c = hki_link_is_control(l) ? NULL : hki_tcp_remote(l->comm);
     if (p->state == HKI_PROCESS_LEFT || (c && c->others[l->peer].left)) return;
     job->has_broken = p->has_broken = true;
@@ -250,8 +251,7 @@ void hki_remote_record_break(const hki_link *l)
     }
     if (!hki_link_has_messages(l) && !(l->out && l->state == HKI_CLOSED)) return;
     const bool is_broken = c && c->tcp.failed && !atomic_load(&c->board.bulletin->keeps_p2p);
-    const bool reopens = !l->comm->peers[l->peer]->exits &&
-                         (!c || (!is_broken && l->state == HKI_DIALING));
+    const bool reopens = !p->exits && (!c || (!is_broken && l->state == HKI_DIALING));
     p->redialed_us = 0;
     if (reopens && now_us > p->reset_us + HKI_GRACE_US) p->reset_us = now_us;
     if (!c) (reopens ? lose_setup_messages : hki_job_lose)(job, l->peer, now_us);

@@ -95,7 +95,7 @@ static void test_a_late_rank_hears_that_the_group_has_ended(void **state)
     g.board[0] = NULL;
     join_group(&g, 1, UID + 1);
     UNTIL(g.board[1]->ops->gone(g.board[1], 1, hki_now_us()) == HK_PEER_LEFT);
-    assert_false(w.board[1]->ops->has_ended(w.board[1], 0));
+    assert_false(hki_board_has_ended(w.board[1], 0));
     leave_group(&g);
 }
 

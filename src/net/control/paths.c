@@ -27,8 +27,8 @@ static const hki_peer *own_peer(const hki_tcp_comm *c) { return c->peers[c->shap
 
 static bool is_monitored(const hki_tcp_comm *c, uint32_t rank)
 {
-    if (!c || c->peers[rank]->machine == own_peer(c)->machine || c->peers[rank]->exits ||
-        hki_tcp_job(c)->processes[c->peers[rank]->process].state != HKI_PROCESS_OPEN)
+    if (!c || c->peers[rank]->machine == own_peer(c)->machine || hki_tcp_process(c, rank)->exits ||
+        hki_tcp_process(c, rank)->state != HKI_PROCESS_OPEN)
         return false;
     return c == c->control || (!c->failed && !hki_tcp_remote(c)->others[rank].lost_us);
 }

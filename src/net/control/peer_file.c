@@ -42,7 +42,7 @@ hki_flight_file *hki_query_publish(const hki_recorder *recorder, const hki_route
     hki_remote_job *links = hki_remote_of(routes->remote)->job;
     links->peer_file = file;
     for (uint32_t r = 0; r < routes->shape.ranks; r++)
-        if (links->processes[r].is_hidden) hki_query_hide(links, r);
+        if (links->tcp.processes[r].is_hidden) hki_query_hide(links, r);
     header->key_name = job->name;
     memcpy(header->key, job->query_key, sizeof header->key);
     __atomic_signal_fence(__ATOMIC_RELEASE);
@@ -52,8 +52,8 @@ hki_flight_file *hki_query_publish(const hki_recorder *recorder, const hki_route
 
 void hki_query_hide(hki_remote_job *job, uint32_t process)
 {
-    job->processes[process].is_hidden |= !job->tcp.others[process].refusals_are_final;
-    if (!job->peer_file || !job->processes[process].is_hidden) return;
+    job->tcp.processes[process].is_hidden |= !job->tcp.processes[process].refusals_are_final;
+    if (!job->peer_file || !job->tcp.processes[process].is_hidden) return;
     uint8_t *begin = job->peer_file->at;
     hki_peer_file_entry *entry = (hki_peer_file_entry *)(begin + sizeof(hki_peer_file_header));
     for (; (uint8_t *)(entry + 1) <= begin + job->peer_file->bytes; entry++)

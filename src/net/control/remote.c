@@ -16,24 +16,23 @@ static void on_greeted(hki_link *l)
     hki_control *t = hki_link_control(l);
     hki_remote_job *job = hki_tcp_job(l->comm);
     const uint32_t process = hki_link_process(l);
-    hki_remote_process *p = &job->processes[process];
+    hki_remote_process *p = &job->tcp.processes[process];
     const bool is_control = hki_link_is_control(l);
     t->round_trip_us = hki_max(t->round_trip_us, hki_tcp_least_rtt_us(l->fd));
     /* Without a handshake, a proxy may have accepted it in place of a process that has ended. */
     const bool is_proven = l->state == HKI_UP || (job->tcp.job && job->tcp.job->name);
     const bool is_believed = is_proven || p->state != HKI_PROCESS_REFUSED;
     const bool is_back = is_control && is_proven && p->state == HKI_PROCESS_REFUSED;
-    if (is_back) job->tcp.others[process].refusals_are_final = !hki_job_is_remote(job, process);
+    if (is_back) p->refusals_are_final = !hki_job_is_remote(job, process);
     if ((l->out && is_believed) || is_back) hki_job_set_state(job, process, HKI_PROCESS_OPEN);
     if (l->is_reverse) hki_query_hide(job, process);
     if (is_control && l->state == HKI_UP && l->out) p->reset_us = 0;
     if (is_control && l->state == HKI_UP) hki_bootstrap_link_end(p, HKI_BOOTSTRAP_UNNEEDED, 0);
-    if (is_proven) l->comm->peers[l->peer]->unannounced = false;
+    if (is_proven) p->unannounced = false;
     /* What an earlier connection took may be lost. */
     for (hki_remote *c = job->groups; c && is_control && p->has_broken; c = c->next) {
         const uint32_t rank = hki_remote_rank_of(c, process);
         if (rank == c->tcp.shape.ranks) continue;
-        c->tcp.peers[rank]->unannounced &= !is_proven;
         c->others[rank].told_end = false;
         c->others[rank].told = 0;
     }
@@ -60,8 +59,8 @@ static void on_event(hki_link *l, hki_link_event event)
         on_greeted(l);
         break;
     case HKI_LINK_ANSWERED:
-        job->processes[hki_link_process(l)].asked_us = 0;
-        job->processes[hki_link_process(l)].answered_us = hki_now_us();
+        hki_link_peer(l)->asked_us = 0;
+        hki_link_peer(l)->answered_us = hki_now_us();
         break;
     case HKI_LINK_DEFERRED:
         if (c) hki_remote_record_reply(c, l->peer, 0, 0);
@@ -150,7 +149,7 @@ static bool route_frame(hki_link *l, const hki_frame *f, const void *payload)
 static bool on_control_frame(hki_link *l, const hki_frame *f, const void *payload)
 {
     hki_remote_job *job = hki_tcp_job(l->comm);
-    job->processes[l->peer].asked_us = 0; /* this link is read at once, so its sender lives */
+    job->tcp.processes[l->peer].asked_us = 0; /* this link is read at once, so its sender lives */
     if (f->kind == HKI_FRAME_CONNECT_BACK || f->kind == HKI_FRAME_PROCESS)
         return hki_hub_on_frame(l, f);
     if (f->kind == HKI_FRAME_GROUP) {
@@ -222,7 +221,7 @@ static void forked(hki_end *end)
 {
     for (const hki_remote_job *job = ((hki_control *)end)->jobs; job; job = job->next)
         for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
-            if (job->processes[p].has_bootstrap) hki_close(job->processes[p].bootstrap_fd);
+            if (job->tcp.processes[p].has_bootstrap) hki_close(job->tcp.processes[p].bootstrap_fd);
     hki_tcp_forked((hki_tcp *)end);
 }
 
@@ -237,7 +236,7 @@ static void announce_exit(hki_end *end, uint8_t code)
         if (l->comm) hki_remote_send_end(l);
     for (hki_remote_job *job = t->jobs; job; job = job->next)
         for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
-            hki_bootstrap_link_end(&job->processes[p], HKI_BOOTSTRAP_EXITS, code);
+            hki_bootstrap_link_end(&job->tcp.processes[p], HKI_BOOTSTRAP_EXITS, code);
 }
 
 static bool progress(hki_end *end)
@@ -306,35 +305,27 @@ static uint64_t overtaker(hki_board *b, uint32_t rank)
                                               : UINT64_MAX;
 }
 
-static bool has_ended(hki_board *b, uint32_t rank)
+static unsigned status(hki_board *b, uint32_t rank, uint64_t now_us)
 {
     const hki_remote *c = hki_remote_of(b);
-    return c->others[rank].lost_us || hki_remote_refused_us(c, rank);
-}
-
-static bool is_reconnecting(hki_board *b, uint32_t rank)
-{
-    const hki_remote *c = hki_remote_of(b);
-    const hki_link *l = hki_remote_link(c, rank);
-    return hki_remote_process_of(c, rank)->reset_us &&
-           (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED);
-}
-
-static bool is_refusing(hki_board *b, uint32_t rank)
-{
-    const hki_reachability state = hki_remote_process_of(hki_remote_of(b), rank)->state;
-    return state == HKI_PROCESS_REFUSING || state == HKI_PROCESS_REFUSED;
-}
-
-static bool is_disconnected(hki_board *b, uint32_t rank)
-{
-    return hki_remote_of(b)->others[rank].disconnected;
+    const hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
+    const hki_link *l = p->reset_us ? hki_remote_link(c, rank) : NULL;
+    unsigned flags = p->exits ? HKI_EXITS | p->exit_code : 0;
+    if (c->others[rank].lost_us || p->state == HKI_PROCESS_REFUSED) flags |= HKI_HAS_ENDED;
+    if (p->unannounced) flags |= HKI_IS_UNANNOUNCED;
+    if (c->others[rank].disconnected) flags |= HKI_IS_DISCONNECTED;
+    if (p->reset_us && (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED))
+        flags |= HKI_IS_RECONNECTING;
+    if (p->state == HKI_PROCESS_REFUSING || p->state == HKI_PROCESS_REFUSED)
+        flags |= HKI_IS_REFUSING;
+    if (p->state == HKI_PROCESS_BLOCKED) flags |= HKI_IS_BLOCKED | HKI_STAYS_BLOCKED;
+    return flags | (hki_hub_awaits_connection(c->job, p, now_us) ? HKI_IS_BLOCKED : 0);
 }
 
 static uint32_t undelivered(hki_board *b)
 {
     for (uint32_t r = 0; b->transport->undelivered && r < hki_remote_of(b)->tcp.shape.ranks; r++)
-        if (!has_ended(b, r) && b->transport->undelivered(b->context, r)) return r;
+        if (!hki_board_has_ended(b, r) && b->transport->undelivered(b->context, r)) return r;
     return UINT32_MAX;
 }
 
@@ -373,7 +364,7 @@ static uint32_t round_trip_us(hki_board *b, uint32_t rank)
 static bool explain_unconnected(hki_board *b, uint32_t rank, char text[HKI_DIAL_TEXT])
 {
     const hki_remote *c = hki_remote_of(b);
-    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
     if (!hki_tcp_explain_unconnected(&c->tcp, rank, text)) return false;
     if (p->state == HKI_PROCESS_BLOCKED && !p->confirmed_us && !p->is_hidden)
         hki_append(&(hki_writer){text, HKI_DIAL_TEXT, strlen(text)}, ". Or that rank has ended");
@@ -396,12 +387,8 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .undelivered = undelivered,
                                   .send_setup = send_setup,
                                   .round_trip_us = round_trip_us,
-                                  .has_ended = has_ended,
+                                  .status = status,
                                   .overtaker = overtaker,
-                                  .is_reconnecting = is_reconnecting,
-                                  .is_disconnected = is_disconnected,
-                                  .is_refusing = is_refusing,
-                                  .is_blocked = hki_remote_is_blocked,
                                   .connect = connect_to,
                                   .explain_unconnected = explain_unconnected};
 
@@ -413,7 +400,7 @@ uint64_t hki_control_round_trip_us(hki_board *remote)
 void hki_control_keep_bootstrap(hki_board *remote, uint32_t rank, int fd, hki_seal *seal)
 {
     const hki_remote *c = hki_remote_of(remote);
-    hki_remote_process *p = hki_remote_process_of(c, rank);
+    hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
     const hki_link *l = hki_remote_link(c, rank);
     p->has_bootstrap = true;
     p->bootstrap_fd = fd;
@@ -434,7 +421,7 @@ static void add_to_job(hki_remote *c)
     c->next = job->groups;
     job->groups = c;
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++)
-        if (hki_remote_process_of(c, r)->state == HKI_PROCESS_LEFT) hki_remote_record_leave(c, r);
+        if (hki_tcp_process(&c->tcp, r)->state == HKI_PROCESS_LEFT) hki_remote_record_leave(c, r);
     for (uint32_t i = 0; i < job->nearly && i < HKI_EARLY_REPORTS; i++)
         if (job->early[i].uid == c->tcp.shape.uid &&
             hki_remote_rank_of(c, job->early[i].rank) < c->tcp.shape.ranks)
@@ -452,6 +439,7 @@ hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_b
     c->job = job;
     c->tcp = (hki_tcp_comm){.tcp = &c->control->tcp, .control = &job->tcp, .shape = *j->shape};
     c->tcp.peers = j->peers;
+    c->tcp.processes = job->tcp.processes;
     c->others = hki_alloc(j->shape->ranks * sizeof *c->others);
     if (c->others) add_to_job(c);
     if (!c->others || !hki_tcp_join(&c->tcp, j)) {

@@ -87,13 +87,9 @@ static inline hki_control *hki_job_control(const hki_remote_job *job)
     return (hki_control *)job->tcp.tcp;
 }
 static inline hki_control *hki_link_control(const hki_link *l) { return (hki_control *)l->tcp; }
-static inline hki_remote_process *hki_remote_process_of(const hki_remote *c, uint32_t rank)
-{
-    return &c->job->processes[c->tcp.peers[rank]->process];
-}
 static inline uint64_t hki_remote_refused_us(const hki_remote *c, uint32_t rank)
 {
-    const hki_remote_process *p = hki_remote_process_of(c, rank);
+    const hki_remote_process *p = hki_tcp_process(&c->tcp, rank);
     return p->state == HKI_PROCESS_REFUSED ? p->since_us : 0;
 }
 
@@ -149,7 +145,9 @@ void hki_hub_check(hki_remote_job *, uint64_t now_us);
 void hki_hub_on_blocked(const hki_link *, bool is_refused);
 /* Takes CONNECT_BACK and PROCESS frames. Returns false if the frame is invalid. */
 bool hki_hub_on_frame(hki_link *, const hki_frame *);
-bool hki_remote_is_blocked(hki_board *, uint32_t rank, uint64_t now_us, bool *is_final);
+/* Returns whether a process that could never be dialed keeps confirming requests to connect back.
+ */
+bool hki_hub_awaits_connection(const hki_remote_job *, const hki_remote_process *, uint64_t now_us);
 
 /* ---- bootstrap_link.c */
 typedef enum hki_bootstrap_end {

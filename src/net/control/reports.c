@@ -96,14 +96,14 @@ static bool carries_reset(const hki_link *l, const hki_frame *f)
 /* A process that has ended may still deliver on a data link, which any byte would then reset. */
 static bool is_safe_to_write(const hki_remote *c, const hki_link *l)
 {
-    return !hki_remote_refused_us(c, l->peer) && !c->tcp.peers[l->peer]->unannounced &&
+    return !hki_remote_refused_us(c, l->peer) && !hki_link_peer(l)->unannounced &&
            hki_link_is_idle(l);
 }
 
 /* Takes every link that can carry it if no control link is up. */
 static bool send_reset(hki_remote *c, uint32_t rank, hki_frame frame)
 {
-    if (c->others[rank].left || c->tcp.peers[rank]->exits) return false;
+    if (c->others[rank].left || hki_tcp_process(&c->tcp, rank)->exits) return false;
     hki_link *control = hki_remote_dial(c, rank);
     frame.kind = HKI_FRAME_RESET;
     if (control && control->state == HKI_UP) return hki_remote_note(c, rank, control, &frame, NULL);
@@ -219,7 +219,7 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n, bool is_death)
             has_been_told(c, r))
             continue;
         /* Rank 0 may have left, and cannot confirm that no firewall causes the refusals. */
-        if (is_death && r == n->culprit && b->ops->is_refusing(b, r)) continue;
+        if (is_death && r == n->culprit && b->ops->status(b, r, 0) & HKI_IS_REFUSING) continue;
         if (again) hki_remote_dial(c, r); /* a link in the middle of a message may not carry it */
         all &= is_unreachable(c, r);
     }
@@ -249,7 +249,7 @@ bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         const uint64_t since = hki_remote_lost_since(c, r);
         if (since && now_us) hki_remote_last_inbound_us(c, r, hki_now_us()); /* starts its grace */
-        if (!since || c->tcp.peers[r]->exits || now_us <= since + HKI_GRACE_US ||
+        if (!since || hki_tcp_process(&c->tcp, r)->exits || now_us <= since + HKI_GRACE_US ||
             hki_remote_awaits_answer(c, r, now_us))
             continue;
         *n = (hki_failure_report){.status = HK_PEER_LOST, .culprit = r};

@@ -191,7 +191,7 @@ static bool set_up(hki_ib_connection *k)
 bool hki_ib_connection_progress(hki_ib_connection *k)
 {
     hki_board *control = k->comm->control;
-    bool moved = !k->peer_ended && control->ops->has_ended(control, k->peer);
+    bool moved = !k->peer_ended && hki_board_has_ended(control, k->peer);
     k->peer_ended |= moved;
     if (k->fifo.fault || k->comm->revoked) return moved;
     if (HKI_UNLIKELY(!k->fifo.writable || !(k->flags_sent & HKI_IB_READY)) && !k->peer_ended)

@@ -90,7 +90,7 @@ bool hki_ib_error(void *comm, uint64_t now_us, hki_transport_error *e)
     }
     for (hki_ib_connection *k = c->connections; k; k = k->next) {
         const hki_ib_fault fault = k->fifo.fault;
-        if (!fault || c->control->ops->has_ended(c->control, k->peer)) continue;
+        if (!fault || hki_board_has_ended(c->control, k->peer)) continue;
         if (!k->fault_us) k->fault_us = now_us;
         if (fault == HKI_IB_WORK_FAILED && now_us < k->fault_us + GRACE_US) continue;
         e->culprit = k->peer;

@@ -90,7 +90,7 @@ static inline int close_two(void **state)
 static inline hki_tcp_comm *comm(uint32_t r) { return w.board[r]->context; }
 static inline hki_remote *remote(uint32_t r) { return hki_remote_of(w.board[r]); }
 
-static inline hki_remote_process *process(uint32_t r) { return &remote(r)->job->processes[!r]; }
+static inline hki_remote_process *process(uint32_t r) { return &remote(r)->job->tcp.processes[!r]; }
 static inline hki_link *control_link(uint32_t r) { return hki_remote_link(remote(r), !r); }
 
 /* Passes changes of w.peer on to the jobs, which have copies. */

@@ -122,7 +122,7 @@ static bool is_unanswered(const hki_link *l, uint64_t now)
 {
     const uint32_t addresses = hki_link_addresses(l);
     if (l->is_reverse || hki_no_descriptor(l->fd)) return false;
-    if (hki_tcp_process(l->comm, l->peer)->address)
+    if (hki_link_peer(l)->address)
         return l->state == HKI_DIALING && l->attempts >= addresses && is_overdue(l, now);
     return now > l->created_us + SILENT_US && (l->state == HKI_DIALING || l->attempts > addresses);
 }

@@ -9,6 +9,7 @@
 #define HKI_TCP_H
 
 #include "net/tcp/frame.h"
+#include "net/tcp/tcp_process.h"
 #include "net/transport.h"
 #include "os/lock.h"
 #include "secure/noise.h"
@@ -39,11 +40,6 @@ typedef struct hki_expected {
 } hki_expected;
 
 typedef struct hki_tcp_other {
-    /* These four concern its process: see hki_tcp_process. */
-    uint32_t address; /* hki_link.address of one that has reached it; 0: none has */
-    _Atomic uint64_t cut_us; /* when a link to it last ended that was not idle */
-    bool refusals_are_final; /* no firewall explains them, since its port has accepted before */
-    bool dials_from_preferred; /* a link has come from its preferred address */
     atomic_bool moved; /* a message arrived or was released since the last hki_tcp_receiving */
     bool probed;      /* its idle links got keepalive probes */
     bool dropped;     /* see hki_port_ops.drop */
@@ -90,6 +86,7 @@ struct hki_tcp_comm {
     hki_expected *expected; /* [(channel + worker) * ranks + peer]; see hki_tcp_workers */
     hki_assembly *assemblies; /* likewise */
     hki_tcp_other *others;  /* by peer */
+    hki_remote_process *processes; /* of the job, by hki_peer.process */
     /* When no descriptor was left for a connection that messages wait for, and since when that
      * happens again and again. */
     uint64_t starved_us, starving_us;
@@ -142,8 +139,8 @@ bool hki_tcp_progress(hki_tcp *);
  * that is gone. To be called periodically. */
 void hki_tcp_sweep(hki_tcp *, uint64_t now);
 
-/* Accepts connections for a communicator whose `tcp`, `control` and `shape` are set. Returns false
- * without memory; call hki_tcp_leave in either case. */
+/* Accepts connections for a communicator whose `tcp`, `control`, `processes` and `shape` are set.
+ * Returns false without memory; call hki_tcp_leave in either case. */
 bool hki_tcp_join(hki_tcp_comm *, const hki_joining *);
 /* Waits briefly until all queued frames are in the kernel. */
 void hki_tcp_flush(hki_tcp_comm *);
@@ -155,9 +152,9 @@ bool hki_tcp_explain_unconnected(const hki_tcp_comm *, uint32_t peer, char text[
 
 extern const hki_transport hki_transport_tcp;
 
-static inline hki_tcp_other *hki_tcp_process(const hki_tcp_comm *c, uint32_t peer)
+static inline hki_remote_process *hki_tcp_process(const hki_tcp_comm *c, uint32_t peer)
 {
-    return &c->control->others[c->peers[peer]->process];
+    return &c->processes[c->peers[peer]->process];
 }
 
 /* The channel of the shared links (tcp_shared.h). */

@@ -81,7 +81,7 @@ void hki_link_record_success(hki_link *l)
 {
     static atomic_bool warned;
     const hki_peer *peer = peer_of(l);
-    hki_tcp_process(l->comm, l->peer)->address = l->is_reverse ? 1 : l->address;
+    hki_link_peer(l)->address = l->is_reverse ? 1 : l->address;
     if (l->is_reverse || is_same_machine(l)) return;
     /* If all addresses have failed once, that was an outage. */
     if (!current_address(l) || l->address <= hki_link_addresses(l))
@@ -102,13 +102,13 @@ void hki_link_record_source(const hki_link *l)
     if (is_same_machine(l) || hki_link_working_address(l)) return;
     hki_tcp_ends(l->fd, here, source);
     hki_link_address(l, 0, preferred);
-    hki_tcp_process(l->comm, l->peer)->dials_from_preferred = !strcmp(source, preferred);
+    hki_link_peer(l)->dials_from_preferred = !strcmp(source, preferred);
 }
 
 uint32_t hki_link_working_address(const hki_link *l)
 {
     const uint32_t known = hki_peer_known_address(peer_of(l));
-    return known ? known : hki_tcp_process(l->comm, l->peer)->dials_from_preferred;
+    return known ? known : hki_link_peer(l)->dials_from_preferred;
 }
 
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *c, uint32_t peer, char text[HKI_DIAL_TEXT])

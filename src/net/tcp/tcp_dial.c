@@ -15,7 +15,7 @@
 /* Has a link reached the peer before? Then the next address is the same one. */
 static bool dial_known(hki_link *l)
 {
-    const uint32_t known = hki_tcp_process(l->comm, l->peer)->address;
+    const uint32_t known = hki_link_peer(l)->address;
     if (known) l->address = known - 1;
     return known > 0;
 }
@@ -44,7 +44,7 @@ void hki_tcp_dial_next(hki_link *l)
     HKI_ASSERT(l->out && l->comm && l->fd < 0);
     l->is_reverse = hki_reverse_is_offered(l->tcp, l->hello.token);
     if (l->is_reverse)
-        l->fd = hki_reverse_take(l->tcp, l->hello.token, hki_tcp_process(l->comm, l->peer)->cut_us);
+        l->fd = hki_reverse_take(l->tcp, l->hello.token, hki_link_peer(l)->cut_us);
     else
         dial_address(l);
     if (l->is_reverse && l->fd == -ECONNREFUSED) {
@@ -110,8 +110,7 @@ static void on_unreachable(hki_link *l, int error)
     const uint32_t all = known ? 0 : 1 + hki_link_addresses(l);
     if (!refused) l->refused = 0;
     if (!refused || ++l->refused < hki_max(REFUSALS, all)) return hki_tcp_dial_next(l);
-    if (!l->extra && !hki_tcp_process(l->comm, l->peer)->refusals_are_final &&
-        !l->comm->peers[l->peer]->exits)
+    if (!l->extra && !hki_link_peer(l)->refusals_are_final && !hki_link_peer(l)->exits)
         return hki_link_notify(l, HKI_LINK_REJECTED);
     l->state = HKI_CLOSED;
     /* A firewall that limits connections may refuse only the optional ones. */
@@ -137,7 +136,7 @@ bool hki_tcp_advance_dial(hki_link *l)
     if (l->state == HKI_DIALING) {
         hki_link_record_failure(l, EPROTO); /* until the welcome */
         l->refused = 0;                     /* it may have no time, or no descriptor, to answer */
-        hki_tcp_process(l->comm, l->peer)->refusals_are_final |= !l->is_reverse;
+        hki_link_peer(l)->refusals_are_final |= !l->is_reverse;
         l->hello = hello;
         l->since_us = hki_now_us();
         l->state = HKI_PROVING;

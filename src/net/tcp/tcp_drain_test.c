@@ -83,7 +83,7 @@ static void end_of_stream_proves_a_missing_goodbye(void **state)
     deliver(0, 8);
     hki_link_broke(dialed());
     UNTIL(accepted()->state != HKI_UP);
-    assert_true(w.peer[0].unannounced);
+    assert_true(w.board[1]->ops->status(w.board[1], 0, 0) & HKI_IS_UNANNOUNCED);
 }
 
 static void reset_may_have_discarded_the_goodbye(void **state)
@@ -94,7 +94,7 @@ static void reset_may_have_discarded_the_goodbye(void **state)
     hki_link_broke(dialed());
     while (accepted()->state == HKI_UP)
         hki_link_note(accepted(), &(hki_frame){.kind = HKI_FRAME_WAIT}, NULL);
-    assert_false(w.peer[0].unannounced);
+    assert_false(w.board[1]->ops->status(w.board[1], 0, 0) & HKI_IS_UNANNOUNCED);
 }
 
 #define TEST(name) cmocka_unit_test_setup_teardown(name, open_two, close_two)

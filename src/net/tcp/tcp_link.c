@@ -171,7 +171,7 @@ static void end_link(hki_link *l, bool is_final)
     const bool has_data = l->comm && !hki_link_is_control(l);
     const bool attempt = l->comm && !was_up && (l->out || l->arrived || l->q_used);
     const bool reopens = was_up && has_data && !is_final && hki_reopen_drain(l);
-    if (was_up && was_busy(l, has_data)) hki_tcp_process(l->comm, l->peer)->cut_us = hki_now_us();
+    if (was_up && was_busy(l, has_data)) hki_link_peer(l)->cut_us = hki_now_us();
     close_socket(l);
     unpark(l);
     if (!attempt) l->created_us = hki_now_us();

@@ -128,6 +128,10 @@ struct hki_link {
 
 static inline bool hki_link_writable(const hki_link *l) { return l->state != HKI_CLOSED; }
 
+static inline hki_remote_process *hki_link_peer(const hki_link *l)
+{
+    return hki_tcp_process(l->comm, l->peer);
+}
 static inline bool hki_link_is_control(const hki_link *l) { return l->comm == l->comm->control; }
 static inline bool hki_link_has_messages(const hki_link *l)
 {

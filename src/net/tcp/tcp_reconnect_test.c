@@ -128,12 +128,12 @@ static void test_reconnecting_ends_if_the_peer_lives(void **state)
 {
     hki_board *b = w.board[0];
     open_link(false);
-    assert_false(b->ops->is_reconnecting(b, 1));
+    assert_false((b->ops->status(b, 1, 0) & HKI_IS_RECONNECTING));
     close_connection(true);
     hki_link_read(dialed());
-    assert_true(b->ops->is_reconnecting(b, 1));
-    UNTIL(b->ops->gone(b, 1, hki_now_us()) || !b->ops->is_reconnecting(b, 1));
-    assert_false(b->ops->has_ended(b, 1));
+    assert_true((b->ops->status(b, 1, 0) & HKI_IS_RECONNECTING));
+    UNTIL(b->ops->gone(b, 1, hki_now_us()) || !(b->ops->status(b, 1, 0) & HKI_IS_RECONNECTING));
+    assert_false(hki_board_has_ended(b, 1));
 }
 
 /* Queues a message of rank 1 on its accepted link, which then waits to be reopened. */
@@ -273,7 +273,7 @@ static void lose_message(uint32_t from, int closed, bool is_partial, bool stalls
     const int kept = closed == BOTH_ENDS ? -1 : close_one_end(closed == SENDER ? sender : receiver);
     if (closed == BOTH_ENDS) close_connection(false);
     for (uint32_t r = 0; r < 2; r++)
-        while (!w.board[r]->ops->is_disconnected(w.board[r], !r))
+        while (!(w.board[r]->ops->status(w.board[r], !r, 0) & HKI_IS_DISCONNECTED))
             step_ahead();
     for (uint32_t r = 0; r < 2; r++) {
         uint64_t since_us;
@@ -302,7 +302,7 @@ static void test_a_data_link_tells_of_a_loss_without_a_control_link(void **state
     assert_int_equal(remote(0)->others[1].notified_us, 0);
     idle_ms = 1000;
     for (uint32_t r = 0; r < 2; r++)
-        while (!w.board[r]->ops->is_disconnected(w.board[r], !r))
+        while (!(w.board[r]->ops->status(w.board[r], !r, 0) & HKI_IS_DISCONNECTED))
             step_ahead();
 }
 

@@ -41,7 +41,7 @@ static bool count_arrived(hki_link *l)
 bool hki_reopen_drain(hki_link *l)
 {
     l->sent = 0; /* if a part of that message has arrived, the other end does not continue */
-    return read_rest(l) && count_arrived(l) && !l->goodbye && !l->comm->peers[l->peer]->exits;
+    return read_rest(l) && count_arrived(l) && !l->goodbye && !hki_link_peer(l)->exits;
 }
 
 bool hki_reopen_counts_match(const hki_link *l, uint32_t sent, uint32_t received)

@@ -37,7 +37,7 @@ void hki_shared_prepare(hki_link *l, hki_frame *f, uint32_t channel)
 void hki_shared_release(hki_link *l)
 {
     if ((uint8_t)(++l->credits.released - l->credits.reported) < CREDITS_DUE) return;
-    if (l->state != HKI_UP || l->goodbye || l->comm->peers[l->peer]->exits) return;
+    if (l->state != HKI_UP || l->goodbye || hki_link_peer(l)->exits) return;
     l->credits.reported = l->credits.released;
     hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CREDIT, .extra = l->credits.released}, NULL);
 }

@@ -56,7 +56,7 @@ static void a_receiver_can_decline_streams(void **state)
     open_streams();
     exchange(3, SLOT);
     assert_int_equal(used_streams(), 3);
-    assert_false(w.board[0]->ops->has_ended(w.board[0], 1));
+    assert_false(hki_board_has_ended(w.board[0], 1));
     leave(1);
     assert_int_equal(((hki_tcp *)w.end[1])->streams_left, 2);
 }
