@@ -38,21 +38,12 @@ bool hki_handshake_read_head(const uint8_t p[HKI_HANDSHAKE_HEAD], hki_handshake_
     return hki_get32(p) == MAGIC;
 }
 
-static const char *releases_with(unsigned version)
-{
-    static const char *const releases[] = {"unknown",    "0.1", "0.2",          "0.3",
-                                           "0.4 to 0.8", "0.9", "0.10 or later"};
-    _Static_assert(HKI_COUNT(releases) == HKI_HANDSHAKE_VERSION + 1, "one for each version");
-    return releases[version < HKI_COUNT(releases) ? version : 0];
-}
-
 void hki_handshake_version_text(unsigned joining, unsigned root, char reason[160])
 {
-    snprintf(
-        reason, 160,
-        "rendezvous version %u (release %s) on the joining rank, %u (%s) on the bootstrap root: "
-        "use the same release of hocket on all ranks",
-        joining, releases_with(joining), root, releases_with(root));
+    snprintf(reason, 160,
+             "rendezvous version %u on the joining rank, %u on the bootstrap root: use the same "
+             "release of hocket on all ranks",
+             joining, root);
 }
 
 hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshake_head *host,

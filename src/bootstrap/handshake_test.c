@@ -21,7 +21,7 @@ static void heads(void **state)
         {{1, HKI_JOIN, 5, 3, 4, 8, 0}, HK_OK, ""},
         {{2, HKI_JOIN, 5, 3, 4, 8, 0},
          HK_INVALID,
-         "rendezvous version 2 (release 0.2) on the joining rank, 1 (0.1) on the bootstrap root: "
+         "rendezvous version 2 on the joining rank, 1 on the bootstrap root: "
          "use the same release of hocket on all ranks"},
         {{1, HKI_JOIN, 6, 3, 4, 8, 0},
          HK_INVALID,

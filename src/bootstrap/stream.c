@@ -124,20 +124,6 @@ static void put_head(uint8_t out[HEAD], uint16_t kind, uint32_t bytes)
     hki_handshake_pack_head(&head, out);
 }
 
-/* Lets an authenticated peer of another version report the mismatch. Versions 2 to 4 expect a head
- * and a body that are encrypted separately, with nonces 1 and 2. `text` may be NULL. */
-static void send_version(int fd, const uint8_t key[HKI_KEY], const char *text)
-{
-    uint8_t frame[HEAD + HKI_TAG + HKI_RENDEZVOUS_TEXT + HKI_TAG];
-    const size_t bytes[2] = {HEAD, text ? HKI_RENDEZVOUS_TEXT : 0};
-    put_head(frame, text ? HKI_REFUSAL : HKI_JOIN, (uint32_t)bytes[1]);
-    if (text) hki_put_text(frame + HEAD + HKI_TAG, text, HKI_RENDEZVOUS_TEXT);
-    uint8_t *at = frame;
-    for (size_t k = 0; k < 2 && bytes[k]; at += bytes[k++] + HKI_TAG)
-        hki_noise_encrypt(key, k + 1, (struct iovec){0}, at, bytes[k], at);
-    hki_sock_write(fd, frame, (size_t)(at - frame));
-}
-
 /* Message 1 is complete. */
 static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, hki_proof *p)
 {
@@ -243,12 +229,10 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, hki_proof *p,
     if (!pending->is_credible)
         return answer(c, pending, head.version, p) ? HKI_READ_MORE : refuse_key(c, pending, p);
     if ((r = hki_pending_confirm(pending)) != HKI_READ_ALL) return r;
-    if (head.version == HKI_HANDSHAKE_VERSION) {
+    if (head.version == HKI_HANDSHAKE_VERSION)
         c->seal = hki_seal_new_small(pending->keys);
-    } else {
+    else
         hki_handshake_version_text(head.version, HKI_HANDSHAKE_VERSION, refusal);
-        send_version(c->fd, pending->keys->out, refusal);
-    }
     return c->seal ? HKI_READ_ALL : HKI_READ_GONE;
 }
 
@@ -319,7 +303,6 @@ int hki_stream_dial(hki_stream *c, int fd, hki_proof *p, const hki_dial_limits *
     } else if (state != HKI_CONNECT_DONE) {
         r = -ETIMEDOUT;
     } else if (p->has_crypto && *connector.payload != HKI_HANDSHAKE_VERSION) {
-        send_version(fd, keys.out, NULL);
         r = other_version(*connector.payload, text);
     } else if (p->has_crypto) {
         c->seal = hki_seal_new_small(&keys);

@@ -302,7 +302,7 @@ def test_refused_by_bootstrap() -> None:
         old_rank.fork(send_old_frame)
         report = run(f"{place} HOCKET_INIT_TIMEOUT=2 exec ip netns exec host0 hocket doctor --json")
     report.expect(
-        versions=r"rank 1 .*version 2 \(release 0.2\) on the joining rank.*install the same release"
+        versions=r"rank 1 .*version 2 on the joining rank.*install the same release"
     )
 
 
