@@ -67,8 +67,9 @@ static void prove(const uint8_t *data, size_t size, bool has_crypto, bool needed
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fd)) return;
     hki_sock_write(fd[1], data, size);
     shutdown(fd[1], SHUT_WR);
-    const hki_dial_limits limits = {idle, UINT64_MAX, UINT64_MAX};
-    const int r = hki_stream_dial(&stream, fd[0], &proof, &limits, text);
+    hki_dialer dialer = {.connect_us = HKI_CONNECT_US};
+    const int r = hki_stream_dial(&stream, &dialer, hki_dialer_adopt(&dialer, fd[0]), &proof, idle,
+                                  UINT64_MAX, text);
     MUST(memchr(text, 0, sizeof text) && ((r != -EPROTO && r != -EKEYREJECTED) || *text));
     MUST(!needed || r);
     if (!r) hki_stream_read_full(&stream, part, sizeof part, idle, UINT64_MAX);

@@ -2,15 +2,12 @@
 #include "bootstrap/connect_back.h"
 
 #include "base/wire.h"
-#include "net/tcp/tcp_connector.h"
+#include "net/tcp/tcp_acceptor.h"
+#include "net/tcp/tcp_dialer.h"
 #include "os/os.h"
 
 #include <errno.h>
 #include <stdio.h>
-
-#define FIRST_US 250000    /* before the first attempt, and for it; doubled for each address list */
-#define LONGEST_US 2000000 /* the same at most */
-#define IN_A_ROW 64        /* connections of others that are closed in one call */
 
 typedef struct back_address {
     struct back_address *next;
@@ -18,9 +15,7 @@ typedef struct back_address {
     uint32_t rank;
     hki_rendezvous_address address;
     int listener, fd; /* of the rank, and of the root's attempt; -1: none */
-    uint32_t attempts;
-    uint64_t next_us; /* for the next attempt */
-    int error;        /* of the first address */
+    hki_dialer dialer;
 } back_address;
 
 static struct {
@@ -37,8 +32,8 @@ void hki_connect_back_add(uint64_t job, uint32_t rank, const hki_rendezvous_addr
         return;
     }
     *b = (back_address){.job = job, .rank = rank, .address = *address, .listener = listener};
-    b->fd = -1;
-    b->next_us = hki_now_us() + FIRST_US;
+    b->dialer.connect_us = HKI_FIRST_CONNECT_US;
+    b->fd = hki_dialer_adopt(&b->dialer, -1); /* the rank has that long to join by itself */
     pthread_mutex_lock(&known.lock);
     b->next = known.list;
     known.list = b;
@@ -68,9 +63,9 @@ void hki_connect_back_end(uint64_t job, uint32_t rank, bool is_root)
 
 /* ---- The rank. The lock is held in the static functions. */
 
-static const back_address *find_own(uint64_t job, uint32_t rank)
+static back_address *find_own(uint64_t job, uint32_t rank)
 {
-    const back_address *b = known.list;
+    back_address *b = known.list;
     while (b && (b->job != job || b->rank != rank || b->listener < 0))
         b = b->next;
     return b;
@@ -86,65 +81,55 @@ bool hki_connect_back_listens(uint64_t job, uint32_t rank, char shown[HKI_RENDEZ
 }
 
 /* The listener defers a connection until its first bytes are there. */
-static bool is_from_root(const back_address *b, int fd)
+static bool close_unless_root(void *owner, int fd)
 {
+    const back_address *b = owner;
     uint8_t job[8];
-    return hki_sock_read(fd, job, sizeof job) == sizeof job && hki_get64(job) == b->address.job;
+    if (hki_sock_read(fd, job, sizeof job) == sizeof job && hki_get64(job) == b->address.job)
+        return false;
+    hki_close(fd);
+    return true;
 }
 
 int hki_connect_back_accept(uint64_t job, uint32_t rank)
 {
-    int fd = -1;
     pthread_mutex_lock(&known.lock);
-    const back_address *b = find_own(job, rank);
-    for (int i = 0; b && i < IN_A_ROW && (fd = hki_accept(b->listener)) >= 0; i++) {
-        if (is_from_root(b, fd)) break;
-        hki_close(fd);
-        fd = -1;
-    }
+    back_address *b = find_own(job, rank);
+    const int fd = b ? hki_accept_each(b->listener, close_unless_root, NULL, b) : -1;
     pthread_mutex_unlock(&known.lock);
     if (fd >= 0) hki_tcp_tune(fd, 0);
-    return fd < 0 ? -1 : fd;
+    return fd < 0 ? -EAGAIN : fd;
 }
 
 /* ---- The root */
 
-static void end_attempt(back_address *b, int error)
+static int dial_next(back_address *b)
 {
-    if ((b->attempts - 1) % (uint32_t)b->address.ips == 0) b->error = error;
-    hki_close(b->fd);
-    b->fd = -1;
-}
-
-static void begin_attempt(back_address *b, uint64_t now_us)
-{
-    const uint32_t ips = (uint32_t)b->address.ips;
-    const char *ip = b->address.ip[b->attempts % ips];
-    b->next_us = now_us + hki_min((uint64_t)FIRST_US << hki_min(b->attempts / ips, 8), LONGEST_US);
-    b->attempts++;
-    b->fd = hki_address_is_local(ip) ? -EADDRNOTAVAIL : hki_tcp_dial(ip, b->address.port);
-    if (b->fd < 0) end_attempt(b, -b->fd);
+    hki_address_list list = {.port = b->address.port};
+    for (int i = 0; i < b->address.ips; i++)
+        if (!hki_address_is_local(b->address.ip[i]))
+            memcpy(list.ip[list.n++], b->address.ip[i], sizeof *list.ip);
+    return hki_dialer_next(&b->dialer, &list);
 }
 
 /* Attempts go on after a success too, until the rank joins: the address may lead elsewhere. */
 static int advance(back_address *b, uint64_t now_us)
 {
-    const int fd = b->fd;
-    hki_connector connector = {0};
+    hki_dialer *d = &b->dialer;
     hki_connect_request request = {.plain_bytes = sizeof b->address.job};
     hki_put64(request.hello, b->address.job);
-    const hki_connect_state state = fd < 0 ? HKI_CONNECT_PENDING
-                                           : hki_connector_advance(&connector, fd, &request, NULL);
-    if (state == HKI_CONNECT_DONE) {
+    const int fd = b->fd;
+    if (fd >= 0 && hki_dialer_advance(d, fd, &request, NULL) == HKI_CONNECT_DONE) {
         b->fd = -1;
-        b->error = 0;
+        d->first_error = 0;
         return fd;
     }
-    if (state != HKI_CONNECT_PENDING)
-        end_attempt(b, connector.error ? connector.error : ECONNRESET);
-    if (now_us < b->next_us) return -1;
-    if (b->fd >= 0) end_attempt(b, ETIMEDOUT);
-    begin_attempt(b, now_us);
+    const bool is_due = now_us >= d->since_us + d->connect_us;
+    if (d->state == HKI_CONNECT_PENDING && !is_due) return -1;
+    if (fd >= 0 && d->state != HKI_CONNECT_UNREACHABLE)
+        hki_dialer_record_error(d, d->state == HKI_CONNECT_PENDING ? ETIMEDOUT : ECONNRESET);
+    hki_close(fd);
+    b->fd = is_due ? dial_next(b) : -1;
     return -1;
 }
 
@@ -170,11 +155,12 @@ void hki_connect_back_explain(uint64_t job, hki_writer *w)
 {
     pthread_mutex_lock(&known.lock);
     const back_address *b = known.list;
-    while (b && (b->job != job || !b->error))
+    while (b && (b->job != job || !b->dialer.first_error))
         b = b->next;
     if (b)
         hki_append(w, "%sRank %u has started, but %s cannot be reached at %.60s either (%s)",
-                   w->len ? ". " : "", b->rank, b->error == ECONNREFUSED ? "has ended or" : "it",
-                   b->address.shown, strerror(b->error));
+                   w->len ? ". " : "", b->rank,
+                   b->dialer.first_error == ECONNREFUSED ? "has ended or" : "it", b->address.shown,
+                   strerror(b->dialer.first_error));
     pthread_mutex_unlock(&known.lock);
 }

@@ -21,7 +21,7 @@ void hki_connect_back_end(uint64_t job, uint32_t rank, bool is_root);
 
 /* ---- The rank */
 bool hki_connect_back_listens(uint64_t job, uint32_t rank, char shown[HKI_RENDEZVOUS_TEXT]);
-/* Returns a connection from the root, or -1. */
+/* Returns a connection from the root, or -EAGAIN. */
 int hki_connect_back_accept(uint64_t job, uint32_t rank);
 
 /* ---- The root */

@@ -21,7 +21,6 @@
 #define LATE_US 400000      /* how long rank 0 stays to say why the ranks cannot meet */
 #define REDIAL_US 50000     /* after a connection that was closed without any answer */
 #define STRANGERS 64        /* pending connections besides those of all ranks */
-#define IN_A_ROW 64         /* accepted at once, before the ranks are looked after again */
 
 typedef struct connection {
     hki_stream stream;
@@ -355,7 +354,7 @@ static hki_reading read_blob(const hki_rendezvous *rdzv, connection *c, uint8_t 
     return c->complete ? HKI_READ_ALL : HKI_READ_GONE;
 }
 
-static void take(hki_rendezvous *rdzv, int fd, bool local)
+static bool take(hki_rendezvous *rdzv, int fd, bool local)
 {
     uint32_t uid;
     hki_pending *p = hki_acceptor_add(rdzv->acceptor, fd);
@@ -371,17 +370,20 @@ static void take(hki_rendezvous *rdzv, int fd, bool local)
     p->is_credible = c->is_open = local ? !c->other_user : !rdzv->address.proof;
     /* A rank's message 1 is there already, and protects it from the next connection of a flood. */
     if (open_stream(rdzv, p) == HKI_READ_GONE) hki_pending_remove(p, false);
+    return true;
 }
 
-/* Accepts a connection. If no descriptor is left, one that has shown nothing gives its own. */
-static int accept_one(hki_rendezvous *rdzv, int listener)
+static bool take_local(void *rdzv, int fd) { return take(rdzv, fd, true); }
+static bool take_remote(void *rdzv, int fd) { return take(rdzv, fd, false); }
+
+/* A connection that has shown nothing gives its descriptor to one that waits. */
+static bool evict(void *owner)
 {
-    const int fd = hki_accept(listener);
-    hki_pending *oldest = hki_no_descriptor(fd) ? hki_acceptor_oldest(rdzv->acceptor) : NULL;
-    if (!oldest || oldest->is_credible) return fd;
-    if (!hki_poll_fd(listener, false, 0)) return -EAGAIN; /* the kernel says so before it looks */
+    hki_rendezvous *rdzv = owner;
+    hki_pending *oldest = hki_acceptor_oldest(rdzv->acceptor);
+    if (!oldest || oldest->is_credible) return false;
     hki_pending_remove(oldest, false);
-    return hki_accept(listener);
+    return true;
 }
 
 /* Without descriptors no other rank can connect. So this is an error at once, not after the time
@@ -392,12 +394,10 @@ static void accept_all(hki_rendezvous *rdzv, char *fatal)
          !rdzv->round && (fd = hki_connect_back_dial(rdzv->address.job, present, rdzv)) >= 0;)
         take(rdzv, fd, false);
     for (int k = 0; k < 2; k++) {
-        int fd = 0;
-        for (int i = 0; rdzv->listening[k] >= 0 && i < IN_A_ROW; i++) {
-            if ((fd = accept_one(rdzv, rdzv->listening[k])) < 0) break;
-            take(rdzv, fd, k == 0);
-        }
-        if (!hki_no_descriptor(fd)) continue;
+        const int fd = rdzv->listening[k];
+        if (fd < 0 ||
+            !hki_no_descriptor(hki_accept_each(fd, k ? take_remote : take_local, evict, rdzv)))
+            continue;
         char remedy[64]; /* one of each rank to meet, two to share memory */
         hki_descriptors_remedy(3 * rdzv->ranks, remedy);
         snprintf(fatal, HKI_RENDEZVOUS_TEXT,
@@ -695,7 +695,7 @@ static bool redial_unproven(hki_rendezvous *rdzv, uint64_t deadline_us)
 {
     hki_rendezvous_address *p = &rdzv->address;
     char first[sizeof *p->ip];
-    if (rdzv->stream.seal || p->identity || !p->ips || hki_sock_pid(rdzv->stream.fd)) return false;
+    if (p->identity || !p->ips) return false;
     if (!rdzv->redials++) rdzv->first_redial_us = hki_now_us();
     if (p->made && rdzv->redials > (uint32_t)p->ips &&
         hki_now_us() > rdzv->first_redial_us + HKI_RENDEZVOUS_CLOSED_US)
@@ -716,10 +716,13 @@ static bool reconnect_if_dropped(hki_rendezvous *rdzv, uint64_t deadline_us)
     const uint64_t now_ns = hki_now_ns(); /* includes time in which this rank was suspended */
     const uint64_t age_us = (now_ns - rdzv->dialed_ns) / 1000;
     if (rdzv->round || !rdzv->unanswered) return false;
+    const bool is_proven = rdzv->stream.seal || hki_sock_pid(rdzv->stream.fd);
+    hki_stream_close(&rdzv->stream);
     if (hki_rendezvous_await_root(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,
                                   &rdzv->stream))
         return true;
-    if (!redial_unproven(rdzv, deadline_us) && (age_us < HKI_PENDING_US || rdzv->redials))
+    if ((is_proven || !redial_unproven(rdzv, deadline_us)) &&
+        (age_us < HKI_PENDING_US || rdzv->redials))
         return false;
     rdzv->dialed_ns = now_ns;
     return !hki_rendezvous_reconnect(&rdzv->address, rdzv->rank, rdzv->idle, deadline_us,

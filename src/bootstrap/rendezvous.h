@@ -103,8 +103,8 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *, char text[HKI_REND
  * -ESRCH if the maker of the address has ended, else why nobody was met. */
 int hki_rendezvous_connect(hki_rendezvous_address *, uint32_t rank, hki_idle idle,
                            uint64_t deadline_us, hki_stream *, char text[HKI_RENDEZVOUS_TEXT]);
-/* Makes one more attempt at an address that hki_rendezvous_connect has reached. Replaces and closes
- * the old stream if it succeeds. Returns as hki_stream_dial, or -EBUSY for another job. */
+/* Makes one more attempt at an address that hki_rendezvous_connect has reached. Returns as
+ * hki_stream_dial, or -EBUSY for another job. */
 int hki_rendezvous_reconnect(const hki_rendezvous_address *, uint32_t rank, hki_idle idle,
                              uint64_t deadline_us, hki_stream *);
 /* Does the same with a connection that the root makes within a few seconds (connect_back.h). */

@@ -14,8 +14,7 @@
 #include <string.h>
 #include <unistd.h>
 
-#define FIRST_US 250000    /* for an address to accept a connection; doubled in each round */
-#define LONGEST_US 2000000 /* the same at most, and between two look-ups of a name */
+#define LONGEST_US 2000000 /* between two look-ups of a name */
 #define GONE_US 1000000    /* after refusals for this long, the creator of the id has ended */
 #define BACK_US 3000000    /* the same, if it may connect back */
 #define ANSWER_US 2000000  /* for the root's part of the handshake; doubled if it is too short */
@@ -277,29 +276,34 @@ bool hki_rendezvous_elsewhere(const hki_rendezvous_address *p, char text[HKI_REN
 typedef struct dialing {
     uint32_t rank;
     hki_idle idle;
-    uint64_t each_us, deadline_us; /* each_us: for an address to accept a connection */
-    uint32_t other;                /* user who listens at the local socket */
+    uint64_t deadline_us;
     hki_stream *stream;
     char *text;
+    hki_dialer dialer;
+    uint32_t other;                     /* user who listens at the local socket */
     char conflict[HKI_RENDEZVOUS_TEXT]; /* the last other job seen at the address, or "" */
-    uint64_t answer_us; /* for a handshake, as a proxy accepts at any address; 0: no limit */
 } dialing;
+
+static dialing begin_dialing(uint32_t rank, hki_idle idle, uint64_t deadline_us, hki_stream *stream,
+                             char *text)
+{
+    const hki_dialer dialer = {.connect_us = HKI_FIRST_CONNECT_US};
+    return (dialing){rank, idle, deadline_us, stream, text, dialer, UINT32_MAX, ""};
+}
 
 /* Opens the stream over a new TCP socket, or returns the error that `fd` is. */
 static int open_stream(const hki_rendezvous_address *p, dialing *d, int fd)
 {
-    const uint64_t connect_us = hki_min(d->deadline_us, hki_now_us() + d->each_us);
-    const hki_dial_limits limits = {
-        d->idle, connect_us,
-        d->answer_us ? hki_min(d->deadline_us, connect_us + d->answer_us) : d->deadline_us};
-    return fd < 0 ? fd : hki_stream_dial(d->stream, fd, p->proof, &limits, d->text);
+    return fd < 0 ? fd
+                  : hki_stream_dial(d->stream, &d->dialer, fd, p->proof, d->idle, d->deadline_us,
+                                    d->text);
 }
 
 /* Opens the stream over a connection that the root has made. -EAGAIN: there is none. */
 static int accept_root(const hki_rendezvous_address *p, dialing *d)
 {
-    const int fd = hki_connect_back_accept(p->job, d->rank);
-    return fd < 0 ? -EAGAIN : open_stream(p, d, fd);
+    return open_stream(p, d,
+                       hki_dialer_adopt(&d->dialer, hki_connect_back_accept(p->job, d->rank)));
 }
 
 static int open_local(const hki_rendezvous_address *p, dialing *d)
@@ -318,12 +322,16 @@ static int attempt(const hki_rendezvous_address *p, dialing *d)
     /* If the id's local socket does not exist here, the id was created on another host. An address
      * that this host has too, such as that of a software bridge, does not lead there. */
     const bool elsewhere = (error == -ECONNREFUSED || error == -EPERM) && !*p->host;
+    hki_address_list list = {.port = p->port};
     for (int i = 0; p->port && i < p->ips; i++) {
         if (elsewhere && hki_address_is_local(p->ip[i])) continue;
         /* Here ranks meet by the local socket. Who listens at this port instead can be another
          * user, or the end of a tunnel to another host, which can prove it. */
         if (p->proof && !p->proof->known && hki_address_is_loopback(p->ip[i])) continue;
-        int fd = hki_tcp_dial(p->ip[i], p->port);
+        memcpy(list.ip[list.n++], p->ip[i], sizeof *p->ip);
+    }
+    for (d->dialer.next = 0; d->dialer.next < list.n;) {
+        int fd = hki_dialer_next(&d->dialer, &list);
         /* A root on this host that has only just begun to listen needs no secret file. */
         if (p->proof && p->proof->is_deferred && !open_local(p, d)) {
             hki_close(fd);
@@ -350,35 +358,22 @@ static int check_identity(const hki_rendezvous_address *p, dialing *d)
     return r;
 }
 
-static bool replace_stream(hki_stream *old, const hki_stream *opened)
-{
-    hki_stream_close(old);
-    *old = *opened;
-    return true;
-}
-
 int hki_rendezvous_reconnect(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
                              uint64_t deadline_us, hki_stream *stream)
 {
-    char ignored[HKI_RENDEZVOUS_TEXT];
-    hki_stream opened;
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, "", 0};
-    int r = attempt(p, &d);
-    if (!r && p->identity) r = check_identity(p, &d);
-    if (!r) replace_stream(stream, &opened);
-    return r;
+    dialing d = begin_dialing(rank, idle, deadline_us, stream, (char[HKI_RENDEZVOUS_TEXT]){0});
+    const int r = attempt(p, &d);
+    return !r && p->identity ? check_identity(p, &d) : r;
 }
 
 bool hki_rendezvous_await_root(const hki_rendezvous_address *p, uint32_t rank, hki_idle idle,
                                uint64_t deadline_us, hki_stream *stream)
 {
-    char ignored[HKI_RENDEZVOUS_TEXT];
-    hki_stream opened;
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, &opened, ignored, "", 0};
+    dialing d = begin_dialing(rank, idle, deadline_us, stream, (char[HKI_RENDEZVOUS_TEXT]){0});
     const uint64_t until_us = hki_min(deadline_us, hki_now_us() + BACK_US);
-    while (hki_connect_back_listens(p->job, rank, ignored) && hki_now_us() < until_us &&
+    while (hki_connect_back_listens(p->job, rank, d.text) && hki_now_us() < until_us &&
            !hki_idle_cancelled(idle)) {
-        if (!accept_root(p, &d)) return replace_stream(stream, &opened);
+        if (!accept_root(p, &d)) return true;
         hki_idle_poll(idle, -1, false, hki_now_us() + BUSY_US / 4);
     }
     return false;
@@ -460,7 +455,8 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
                            uint64_t deadline_us, hki_stream *stream, char text[HKI_RENDEZVOUS_TEXT])
 {
     const uint64_t begin = hki_now_us();
-    dialing d = {rank, idle, FIRST_US, deadline_us, UINT32_MAX, stream, text, "", ANSWER_US};
+    dialing d = begin_dialing(rank, idle, deadline_us, stream, text);
+    d.dialer.answer_us = ANSWER_US;
     uint64_t pause_us = 500, closed_us = 0; /* since when all attempts end without an answer */
     uint32_t refusals = 0;
     hki_prng chance = {.state = begin ^ (uint64_t)rank << 40};
@@ -483,7 +479,7 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
                                 now >= begin + gone_us;
         if (!r || r == -EPROTO || r == -ENOMEM || is_refused) return r;
         if (hki_absence_lasts(&absence, p, now, text)) return r;
-        if (now > round_us + d.answer_us) d.answer_us *= 2;
+        if (now > round_us + d.dialer.answer_us) d.dialer.answer_us *= 2;
         if (closed_us && now >= deadline_us) r = -ECONNRESET; /* the last attempt was cut short */
         closed_us = r != -ECONNRESET ? 0 : closed_us ? closed_us : now;
         const bool gone = closed_us
@@ -512,6 +508,5 @@ int hki_rendezvous_connect(hki_rendezvous_address *p, uint32_t rank, hki_idle id
         const uint64_t until = now + pause_us / 2 + hki_prng_below(&chance, pause_us);
         hki_idle_poll(idle, -1, false, hki_min(deadline_us, until));
         pause_us = r == -EBUSY ? BUSY_US : hki_min(pause_us * 2, 50000);
-        d.each_us = hki_min(d.each_us * 2, LONGEST_US);
     }
 }

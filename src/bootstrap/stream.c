@@ -2,7 +2,6 @@
 #include "bootstrap/stream.h"
 
 #include "base/wire.h"
-#include "net/tcp/tcp_connector.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -237,10 +236,9 @@ hki_reading hki_stream_accept(hki_stream *c, hki_pending *pending, hki_proof *p,
 }
 
 /* The root refuses in the clear. If it is open to all, it may also say that it has no libcrypto. */
-static bool is_plain_reply(const hki_connector *connector, const hki_proof *p,
-                           hki_handshake_head *head)
+static bool is_plain_reply(const hki_dialer *dialer, const hki_proof *p, hki_handshake_head *head)
 {
-    return connector->reply_bytes >= HEAD && hki_handshake_read_head(connector->reply, head) &&
+    return dialer->reply_bytes >= HEAD && hki_handshake_read_head(dialer->reply, head) &&
            (head->kind == HKI_REFUSAL || head->version != HKI_HANDSHAKE_VERSION ||
             is_open_to_all(p));
 }
@@ -251,64 +249,54 @@ static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
     return -EPROTO;
 }
 
-/* Runs the connector until it ends, or the root answers in the clear. */
-static hki_connect_state run_connector(hki_connector *connector, int fd, hki_proof *p,
-                                       const hki_dial_limits *limits, hki_noise_keys *keys)
+/* Runs the dialer until it ends, or the root answers in the clear. */
+static void run_dialer(hki_stream *c, hki_dialer *d, hki_proof *p, hki_idle idle,
+                       uint64_t deadline_us)
 {
     hki_connect_request request = {.key = p->has_crypto ? p->key : NULL};
-    hki_connect_state state = HKI_CONNECT_PENDING;
     put_head(request.hello, HKI_PROVE, 0);
     request.hello[SECURITY] = (uint8_t)p->security;
     request.hello[WANTS_REFUSAL] = true;
-    while (state == HKI_CONNECT_PENDING || state == HKI_CONNECT_AUTHENTICATING) {
-        const bool connects = state == HKI_CONNECT_PENDING;
-        if (is_plain_reply(connector, p, &(hki_handshake_head){0}) ||
-            !hki_idle_poll(limits->idle, fd, connects,
-                           connects ? limits->connect_us : limits->deadline_us))
+    while (d->state < HKI_CONNECT_DONE && !is_plain_reply(d, p, &(hki_handshake_head){0})) {
+        const bool connects = d->state == HKI_CONNECT_PENDING;
+        if (!hki_idle_poll(idle, c->fd, connects, hki_min(deadline_us, hki_dialer_deadline_us(d))))
             break;
         if (connects && p->is_deferred) {
-            if ((connector->error = -hki_tcp_connected(fd))) return HKI_CONNECT_UNREACHABLE;
-            if (!has_key(p)) break;
+            if ((d->error = -hki_tcp_connected(c->fd))) d->state = HKI_CONNECT_UNREACHABLE;
+            if (d->error || !has_key(p)) break;
         }
         request.hello[HAS_FILE] = p->file != HKI_NO_SECRET;
-        state = hki_connector_advance(connector, fd, &request, keys);
+        hki_dialer_advance(d, c->fd, &request, &c->seal);
     }
-    hki_connector_cancel(connector);
-    return state;
+    hki_dialer_cancel(d);
 }
 
-int hki_stream_dial(hki_stream *c, int fd, hki_proof *p, const hki_dial_limits *limits,
-                    char text[HKI_RENDEZVOUS_TEXT])
+int hki_stream_dial(hki_stream *c, hki_dialer *d, int fd, hki_proof *p, hki_idle idle,
+                    uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
     static hki_proof none = {.security = HKI_SECURITY_OFF};
-    hki_connector connector = {0};
     hki_handshake_head head;
-    hki_noise_keys keys;
     int r = 0;
     *c = (hki_stream){.fd = fd};
     if (!p) p = &none;
-    const hki_connect_state state = run_connector(&connector, fd, p, limits, &keys);
+    run_dialer(c, d, p, idle, deadline_us);
     if (*p->error) {
         snprintf(text, HKI_RENDEZVOUS_TEXT, "%s", p->error);
         r = -EPROTO;
-    } else if (is_plain_reply(&connector, p, &head) && !connector.answered) {
+    } else if (is_plain_reply(d, p, &head) && !d->answered) {
         if (head.version != HKI_HANDSHAKE_VERSION)
             r = other_version(head.version, text);
         else if (head.kind != HKI_PLAIN)
             r = explain_refusal(&head, fd, p, text);
-    } else if (state == HKI_CONNECT_UNREACHABLE) {
-        r = -connector.error;
-    } else if (state == HKI_CONNECT_REJECTED) {
-        r = connector.reply_bytes ? -EBADMSG : -ECONNRESET;
-    } else if (state != HKI_CONNECT_DONE) {
+    } else if (d->state == HKI_CONNECT_UNREACHABLE) {
+        r = -d->error;
+    } else if (d->state == HKI_CONNECT_REJECTED) {
+        r = d->reply_bytes ? -EBADMSG : -ECONNRESET;
+    } else if (d->state != HKI_CONNECT_DONE) {
         r = -ETIMEDOUT;
-    } else if (p->has_crypto && *connector.payload != HKI_HANDSHAKE_VERSION) {
-        r = other_version(*connector.payload, text);
-    } else if (p->has_crypto) {
-        c->seal = hki_seal_new_small(&keys);
-        r = c->seal ? 0 : -ENOMEM;
+    } else if (p->has_crypto && *d->payload != HKI_HANDSHAKE_VERSION) {
+        r = other_version(*d->payload, text);
     }
-    explicit_bzero(&keys, sizeof keys);
     if (r) hki_stream_close(c);
     return r;
 }

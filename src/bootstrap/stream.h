@@ -12,7 +12,7 @@
 #include "bootstrap/handshake.h"
 #include "bootstrap/rendezvous.h"
 #include "net/tcp/tcp_acceptor.h"
-#include "net/tcp/tcp_seal.h"
+#include "net/tcp/tcp_dialer.h"
 #include "secure/secret.h"
 
 #define HKI_ROOT_AUTHENTICATES                                                                     \
@@ -46,15 +46,10 @@ struct hki_stream {
     const char *objection; /* why it is GONE, if it is a rank that could not prove anything */
 };
 
-typedef struct hki_dial_limits {
-    hki_idle idle;
-    uint64_t connect_us, deadline_us; /* deadlines for connect() and for the handshake */
-} hki_dial_limits;
-
-/* Opens a stream over a socket of hki_tcp_dial, which is closed on failure. The proof may be NULL.
+/* Opens a stream over the socket of a dialer's attempt, or closes that. The proof may be NULL.
  * Returns 0; -EKEYREJECTED with text if the root refuses the key; -ECONNRESET if the connection is
  * closed without an answer; -EPROTO with text if retrying is pointless; or another -errno. */
-int hki_stream_dial(hki_stream *, int fd, hki_proof *, const hki_dial_limits *,
+int hki_stream_dial(hki_stream *, hki_dialer *, int fd, hki_proof *, hki_idle, uint64_t deadline_us,
                     char text[HKI_RENDEZVOUS_TEXT]);
 /* Continues the root's handshake on the stream of a pending TCP connection, without waiting. ALL:
  * the stream is open; if it is not encrypted, `first` has the head of its first frame. GONE: close

@@ -161,10 +161,10 @@ static void guess_and_ask(void)
                        .file = HKI_USER_SECRET,
                        .known = true,
                        .key = {77}};
-    const hki_dial_limits limits = {idle, soon(), soon()};
+    hki_dialer d = {.connect_us = LIMIT_US};
     hki_stream stream;
-    MUST(hki_stream_dial(&stream, dial(), &wrong, &limits, (char[HKI_RENDEZVOUS_TEXT]){0}) ==
-         -EKEYREJECTED);
+    MUST(hki_stream_dial(&stream, &d, hki_dialer_adopt(&d, dial()), &wrong, idle, soon(),
+                         (char[HKI_RENDEZVOUS_TEXT]){0}) == -EKEYREJECTED);
 }
 
 /* ---- What somebody on the way can do to a proof */

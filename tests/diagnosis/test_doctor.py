@@ -301,9 +301,7 @@ def test_refused_by_bootstrap() -> None:
     with job.Job() as old_rank:
         old_rank.fork(send_old_frame)
         report = run(f"{place} HOCKET_INIT_TIMEOUT=2 exec ip netns exec host0 hocket doctor --json")
-    report.expect(
-        versions=r"rank 1 .*version 2 on the joining rank.*install the same release"
-    )
+    report.expect(versions=r"rank 1 .*version 2 on the joining rank.*install the same release")
 
 
 # ---- CPUs

@@ -137,7 +137,7 @@ static void a_report_of_a_death_does_not_wait_for_the_dead_rank(void **state)
     hki_remote *remote = hki_remote_of(w.board[0]);
     for (uint32_t r = 2; r < RANKS; r++)
         remote->others[r].left = true;
-    hki_remote_process_of(remote, 1)->state = HKI_PROCESS_REFUSING;
+    hki_tcp_process(&remote->tcp, 1)->state = HKI_PROCESS_REFUSING;
     assert_false(hki_remote_fail(w.board[0], &report, false)); /* it may be behind a firewall */
     assert_true(hki_remote_fail(w.board[0], &report, true));
 }

@@ -110,8 +110,8 @@ static bool is_refused_by_proxy(const hki_remote_job *job, const hki_link *l)
     const uint64_t now_us = hki_now_us();
     const hki_remote_process *p = hki_job_silent(job, l->peer, now_us);
     return p && now_us > p->asked_us + PROXY_US && l->state == HKI_DIALING && !l->is_reverse &&
-           l->error == EPROTO && l->attempts > 1 && now_us < l->since_us + AT_ONCE_US &&
-           hki_peer_known_address(peer) &&
+           l->dialer.first_error == EPROTO && l->dialer.attempts > 1 &&
+           now_us < l->since_us + AT_ONCE_US && hki_peer_known_address(peer) &&
            (p->has_broken || has_left_one(hki_job_control(job), peer->token));
 }
 

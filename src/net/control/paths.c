@@ -76,7 +76,8 @@ static void sample_link(hki_control *t, hki_link *l, uint64_t now_us)
     const uint32_t known = hki_peer_known_address(peer);
     /* Unanswered SYNs count only at an address that has worked. */
     const bool is_dialing = l->state == HKI_DIALING && known && !l->refused && !l->is_reverse &&
-                            l->error != EPROTO && !hki_no_descriptor(l->fd) && !l->is_worker;
+                            l->dialer.first_error != EPROTO && !hki_no_descriptor(l->fd) &&
+                            !l->is_worker;
     hki_tcp_sample now = {0};
     if (!is_dialing && (l->fd < 0 || l->state == HKI_DIALING || !hki_tcp_read_sample(l->fd, &now)))
         return;

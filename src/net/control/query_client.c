@@ -3,7 +3,7 @@
 #include "net/control/query.h"
 
 #include "base/wire.h"
-#include "net/tcp/tcp_connector.h"
+#include "net/tcp/tcp_dialer.h"
 #include "os/os.h"
 #include "os/record_file.h"
 #include "os/tcp_info.h"
@@ -14,8 +14,7 @@
 
 typedef struct query_socket {
     int fd;
-    hki_connect_state state;
-    hki_connector connector;
+    hki_dialer dialer;
     hki_seal *seal;
     uint8_t *reply;
     uint32_t received, capacity;
@@ -87,7 +86,7 @@ static void close_socket(peer_query *q, query_socket *s)
 {
     if (s->fd < 0) return;
     hki_close(s->fd);
-    hki_connector_cancel(&s->connector);
+    hki_dialer_cancel(&s->dialer);
     hki_seal_free(s->seal);
     hki_free(s->reply);
     *s = (query_socket){.fd = -1};
@@ -113,13 +112,13 @@ static void note_state(peer_query *q, const query_socket *s, hk_flight_state sta
 static void dial(query_client *c, uint32_t i)
 {
     peer_query *q = &c->queries[i];
+    hki_address_list one = {.n = 1, .port = (uint16_t)q->entry.port};
     for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++) {
         query_socket *s = &q->sockets[k];
-        char address[64];
-        hki_address_unpack(q->entry.address[k], address);
+        hki_address_unpack(q->entry.address[k], *one.ip);
         s->fd = -1;
-        if (!*address || (q->header.key_name && !hki_crypto_load())) continue;
-        const int fd = hki_tcp_dial(address, (uint16_t)q->entry.port);
+        if (!**one.ip || (q->header.key_name && !hki_crypto_load())) continue;
+        const int fd = hki_dialer_next(&s->dialer, &one);
         if (hki_no_descriptor(fd)) continue;
         note_state(q, s, fd == -ECONNREFUSED ? HK_FLIGHT_DEAD : HK_FLIGHT_UNREACHABLE);
         if (fd < 0) continue;
@@ -142,19 +141,13 @@ static bool send_query(query_client *c, peer_query *q, query_socket *s, uint64_t
                                 .index = c->calls,
                                 .key = q->header.key_name},
                    request.hello);
-    hki_noise_keys keys;
-    s->state = hki_connector_advance(&s->connector, s->fd, &request, &keys);
-    if (s->state == HKI_CONNECT_DONE && request.key) {
-        s->seal = hki_seal_new_small(&keys);
-        if (!s->seal) s->state = HKI_CONNECT_REJECTED;
-    }
-    explicit_bzero(&keys, sizeof keys);
-    if (s->state == HKI_CONNECT_PENDING) return true;
-    if (s->state == HKI_CONNECT_UNREACHABLE) {
-        if (s->connector.error == ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
+    const hki_connect_state state = hki_dialer_advance(&s->dialer, s->fd, &request, &s->seal);
+    if (state == HKI_CONNECT_PENDING) return true;
+    if (state == HKI_CONNECT_UNREACHABLE) {
+        if (s->dialer.error == ECONNREFUSED) note_state(q, s, HK_FLIGHT_DEAD);
         return false;
     }
-    const bool is_open = s->state != HKI_CONNECT_REJECTED;
+    const bool is_open = state != HKI_CONNECT_REJECTED;
     note_state(q, s, is_open ? HK_FLIGHT_STOPPED : HK_FLIGHT_UNKNOWN); /* until it answers */
     c->extra_us = hki_max(c->extra_us, (uint64_t)ROUND_TRIPS * hki_tcp_least_rtt_us(s->fd));
     return is_open && !hki_epoll_mod(c->epoll, s->fd, true, false, which);
@@ -188,7 +181,7 @@ static void advance(query_client *c, uint64_t which)
     peer_query *q = &c->queries[which / HKI_QUERY_ADDRESSES];
     query_socket *s = &q->sockets[which % HKI_QUERY_ADDRESSES];
     if (s->fd < 0) return;
-    if (s->state != HKI_CONNECT_DONE) {
+    if (s->dialer.state != HKI_CONNECT_DONE) {
         if (!send_query(c, q, s, which)) close_socket(q, s);
     } else if (!receive(s)) {
         note_state(q, s, HK_FLIGHT_UNKNOWN); /* it runs, but may have no recorder */
@@ -233,8 +226,8 @@ bool hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, ui
     for (peer_query *q = c.queries; q < c.queries + c.n; q++) {
         /* A query or reply that is stuck in the network does not show a stopped process. */
         const query_socket *s = q->sockets;
-        if (s->state != HKI_CONNECT_PENDING &&
-            (s->received || s->connector.reply_bytes || hki_tcp_has_received(s->fd) ||
+        if (s->dialer.state != HKI_CONNECT_PENDING &&
+            (s->received || s->dialer.reply_bytes || hki_tcp_has_received(s->fd) ||
              hki_tcp_unsent(s->fd)))
             note_state(q, s, HK_FLIGHT_UNKNOWN);
         for (size_t k = 0; k < HKI_QUERY_ADDRESSES; k++)

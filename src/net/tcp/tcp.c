@@ -14,9 +14,6 @@
 #define STRANGER_US 10000000
 #define PARKED_US 60000000 /* for its communicator to come into being */
 #define SILENT_US 500000   /* longer than a connection takes between continents */
-#define TRY_US 2000000     /* for one address of a peer to accept a connection */
-/* And to answer it: the peer accepts when it next is inside the library. */
-#define ANSWER_US 30000000
 /* Before a link that no message waits for is dialed again. */
 #define REDIAL_US 1000000
 /* Bounds the memory of additional streams. A rank with many peers fills its link without them. */
@@ -114,17 +111,18 @@ static bool move(hki_link *l)
 static bool is_overdue(const hki_link *l, uint64_t now)
 {
     if (l->state == HKI_GREETING && l->comm->job && l->comm->job->name) return false;
-    return l->fd >= 0 && now > l->since_us + (l->state == HKI_DIALING ? TRY_US : ANSWER_US);
+    return l->fd >= 0 && now > hki_dialer_deadline_us(&l->dialer);
 }
 
 /* Returns whether the peer should connect back. One that was reached before has more time. */
 static bool is_unanswered(const hki_link *l, uint64_t now)
 {
-    const uint32_t addresses = hki_link_addresses(l);
+    const uint32_t addresses = hki_link_addresses(l).n;
     if (l->is_reverse || hki_no_descriptor(l->fd)) return false;
     if (hki_link_peer(l)->address)
-        return l->state == HKI_DIALING && l->attempts >= addresses && is_overdue(l, now);
-    return now > l->created_us + SILENT_US && (l->state == HKI_DIALING || l->attempts > addresses);
+        return l->state == HKI_DIALING && l->dialer.attempts >= addresses && is_overdue(l, now);
+    return now > l->created_us + SILENT_US &&
+           (l->state == HKI_DIALING || l->dialer.attempts > addresses);
 }
 
 /* Links that took too long: strangers, parked ones, addresses that do not answer. Those without a
@@ -152,7 +150,7 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
         if (is_unanswered(l, now)) hki_link_notify(l, HKI_LINK_UNANSWERED);
         if (is_overdue(l, now)) {
             l->refused = 0; /* in an outage, only the addresses that lead elsewhere refuse */
-            hki_link_record_failure(l, ETIMEDOUT);
+            hki_dialer_record_error(&l->dialer, ETIMEDOUT);
             hki_link_broke(l);
         }
         if (l->fd < 0 && (l->q_used || l->comm->failed || now > l->since_us + REDIAL_US))
@@ -170,7 +168,8 @@ bool hki_tcp_progress(hki_tcp *t)
         const unsigned kind = ready[i] & HKI_READY_MASK;
         void *what = (void *)(uintptr_t)(ready[i] - kind);
         hki_link *l = what;
-        if (kind == HKI_READY_LISTENER) moved |= hki_door_accept(what);
+        moved |= kind == HKI_READY_LISTENER;
+        if (kind == HKI_READY_LISTENER) hki_door_accept(what);
         if (kind == HKI_READY_GUEST && ((hki_pending *)what)->fd >= 0) hki_door_hear(what);
         const int taken = kind == HKI_READY_REVERSE ? hki_reverse_on_ready(what) : -1;
         if (taken >= 0) hki_door_add(hki_reverse_owner(what), taken);

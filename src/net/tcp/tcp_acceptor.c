@@ -3,6 +3,10 @@
 
 #include "os/os.h"
 
+#include <errno.h>
+
+#define IN_A_ROW 64 /* then the owner has its turn again */
+
 hki_acceptor *hki_acceptor_new(uint32_t capacity, hki_release_fn *release, void *owner)
 {
     hki_acceptor *a = hki_alloc(sizeof *a + capacity * sizeof *a->pending);
@@ -60,6 +64,18 @@ void hki_acceptor_expire(hki_acceptor *a, uint64_t now_us)
 {
     for (hki_pending *p = a->pending; a->n && p < a->pending + a->used; p++)
         if (p->fd >= 0 && now_us > p->since_us + HKI_PENDING_US) hki_pending_remove(p, false);
+}
+
+int hki_accept_each(int listener, bool (*take)(void *, int), bool (*make_room)(void *), void *owner)
+{
+    for (int i = 0; i < IN_A_ROW; i++) {
+        int fd = hki_accept(listener);
+        if (hki_no_descriptor(fd) && !hki_poll_fd(listener, false, 0))
+            break; /* the kernel says so before it looks */
+        if (hki_no_descriptor(fd) && make_room && make_room(owner)) fd = hki_accept(listener);
+        if (fd < 0 || !take(owner, fd)) return fd;
+    }
+    return -EAGAIN;
 }
 
 static hki_reading read_message(int fd, uint8_t *message, size_t *got, size_t bytes)

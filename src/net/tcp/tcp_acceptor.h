@@ -48,6 +48,11 @@ hki_pending *hki_acceptor_oldest(hki_acceptor *);
 void hki_acceptor_expire(hki_acceptor *, uint64_t now_us);
 void hki_pending_remove(hki_pending *, bool keeps_fd);
 
+/* Accepts up to 64 connections, and passes each to `take`. Returns the one for which that returns
+ * false, or -errno. If no descriptor is left, `make_room` may free one; it may be NULL. */
+int hki_accept_each(int listener, bool (*take)(void *owner, int fd), bool (*make_room)(void *owner),
+                    void *owner);
+
 /* Reads until `first` holds that many bytes. */
 hki_reading hki_pending_read(hki_pending *, size_t bytes);
 /* Verifies the complete message 1, sends message 2 and sets `keys`. Returns false on failure. */

@@ -30,79 +30,61 @@ static _Atomic uint64_t *known_entry(const hki_peer *p)
     return &known_addresses[address_key(p, 0) % HKI_COUNT(known_addresses)];
 }
 
-uint32_t hki_peer_addresses(const hki_peer *p)
+static bool has_address(const hki_peer *p, uint32_t k)
 {
-    static const uint8_t none[16];
-    uint32_t n = 0;
-    while (n < HKI_ADDRESSES && memcmp(p->address[n], none, sizeof none) != 0)
-        n++;
-    return n;
+    return k < HKI_ADDRESSES && memcmp(p->address[k], (uint8_t[16]){0}, sizeof *p->address) != 0;
 }
 
-uint32_t hki_link_addresses(const hki_link *l)
+hki_address_list hki_peer_addresses(const hki_peer *p, bool has_loopback)
 {
-    return (uint32_t)hki_max(hki_peer_addresses(peer_of(l)) + is_same_machine(l), 1);
+    hki_address_list list = {.ip = {"127.0.0.1"}, .n = has_loopback, .port = p->port};
+    for (uint32_t k = 0; has_address(p, k); k++)
+        hki_address_unpack(p->address[k], list.ip[list.n++]);
+    return list;
 }
 
-void hki_link_address(const hki_link *l, uint32_t index, char out[64])
+hki_address_list hki_link_addresses(const hki_link *l)
 {
-    index %= hki_link_addresses(l);
-    if (is_same_machine(l) && !index)
-        snprintf(out, 64, "127.0.0.1");
-    else
-        hki_address_unpack(peer_of(l)->address[index - is_same_machine(l)], out);
+    return hki_peer_addresses(peer_of(l), is_same_machine(l));
 }
 
 uint32_t hki_peer_known_address(const hki_peer *p)
 {
-    for (uint32_t k = 0; k < hki_peer_addresses(p); k++)
+    for (uint32_t k = 0; has_address(p, k); k++)
         if (atomic_load(known_entry(p)) == address_key(p, k)) return k + 1;
     return 0;
 }
 
-static uint32_t current_address(const hki_link *l)
-{
-    return (l->address - 1) % hki_link_addresses(l);
-}
-
-void hki_link_record_failure(hki_link *l, int error)
-{
-    /* ICMP is rate-limited, so a timeout must not replace its more specific error. */
-    if (!current_address(l) && (!l->error || error != ETIMEDOUT)) l->error = error;
-}
-
 static const char *error_text(const hki_link *l)
 {
-    if (l->error == EPROTO) return "connected, but that rank does not answer there";
-    return strerror(l->error ? l->error : ETIMEDOUT);
+    if (l->dialer.first_error == EPROTO) return "connected, but that rank does not answer there";
+    return strerror(l->dialer.first_error ? l->dialer.first_error : ETIMEDOUT);
 }
 
 void hki_link_record_success(hki_link *l)
 {
     static atomic_bool warned;
     const hki_peer *peer = peer_of(l);
-    hki_link_peer(l)->address = l->is_reverse ? 1 : l->address;
+    const uint32_t current = l->dialer.current;
+    hki_link_peer(l)->address = l->is_reverse ? 1 : l->dialer.next;
     if (l->is_reverse || is_same_machine(l)) return;
     /* If all addresses have failed once, that was an outage. */
-    if (!current_address(l) || l->address <= hki_link_addresses(l))
-        atomic_store(known_entry(peer), address_key(peer, current_address(l)));
-    if (!current_address(l) || atomic_exchange(&warned, true)) return;
-    char preferred[64], used[64];
-    hki_link_address(l, 0, preferred);
-    hki_link_address(l, current_address(l), used);
+    if (!current || l->dialer.next <= hki_link_addresses(l).n)
+        atomic_store(known_entry(peer), address_key(peer, current));
+    if (!current || atomic_exchange(&warned, true)) return;
+    const hki_address_list list = hki_link_addresses(l);
     HKI_LOG(WARN, NET, l->comm->shape.rank,
             "cannot connect to host %s at %s port %u (%s), so %s is used. Check the firewall, or "
             "select the network with HOCKET_SOCKET_IFNAME",
-            peer->host, preferred, peer->port, error_text(l), used);
+            peer->host, list.ip[0], peer->port, error_text(l), list.ip[current]);
 }
 
 void hki_link_record_source(const hki_link *l)
 {
-    char here[64], source[64], preferred[64];
+    char here[64], source[64];
     if (is_same_machine(l) || hki_link_working_address(l)) return;
     hki_tcp_ends(l->fd, here, source);
-    hki_link_address(l, 0, preferred);
-    hki_link_peer(l)->dials_from_preferred = !strcmp(source, preferred);
+    hki_link_peer(l)->dials_from_preferred = !strcmp(source, hki_link_addresses(l).ip[0]);
 }
 
 uint32_t hki_link_working_address(const hki_link *l)
@@ -118,15 +100,14 @@ bool hki_tcp_explain_unconnected(const hki_tcp_comm *c, uint32_t peer, char text
     for (const hki_link *data = c->tcp->links; data && !l; data = data->next)
         if (data->comm == c && data->out && data->peer == peer) l = data;
     if (!l) return false;
-    char address[64];
     hki_writer out = {text, HKI_DIAL_TEXT, 0};
-    const uint32_t tried = (uint32_t)hki_min(l->address, hki_link_addresses(l));
-    hki_link_address(l, 0, address);
-    hki_append(&out, "%s port %u (%s)", address, peer_of(l)->port, error_text(l));
+    const hki_address_list list = hki_link_addresses(l);
+    const uint32_t tried = (uint32_t)hki_min(l->dialer.next, list.n);
+    hki_append(&out, "%s port %u (%s)", list.ip[0], peer_of(l)->port, error_text(l));
     if (tried > 1) hki_append(&out, " and %u more of its addresses", tried - 1);
     hki_append(
         &out, ". %s",
-        hki_no_descriptor(-l->error)
+        hki_no_descriptor(-l->dialer.first_error)
             ? "There are too few descriptors: raise `ulimit -n`"
             : "Behind a firewall, open a range of ports and set HOCKET_PORT_RANGE. Behind "
               "NAT, also set HOCKET_ADVERTISE_ADDR. HOCKET_SOCKET_IFNAME selects the network");

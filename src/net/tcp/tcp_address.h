@@ -7,15 +7,12 @@
 
 #include "net/tcp/tcp_link.h"
 
-/* Returns how many addresses an outgoing link can try. On one machine, loopback is the first. */
-uint32_t hki_link_addresses(const hki_link *);
-/* Writes address number `index`, modulo their count. */
-void hki_link_address(const hki_link *, uint32_t index, char out[64]);
-uint32_t hki_peer_addresses(const hki_peer *);
+/* Returns the addresses that an outgoing link can try. On one machine, loopback is the first. */
+hki_address_list hki_link_addresses(const hki_link *);
+hki_address_list hki_peer_addresses(const hki_peer *, bool has_loopback);
 /* Returns 1 plus the number of the address by which another machine was last reached, or 0. */
 uint32_t hki_peer_known_address(const hki_peer *);
-/* Record the result of the attempt in progress. `error` is an errno. */
-void hki_link_record_failure(hki_link *, int error);
+/* Records the address at which an outgoing link has come up. */
 void hki_link_record_success(hki_link *);
 /* Records from which address an accepted link comes. */
 void hki_link_record_source(const hki_link *);

@@ -23,35 +23,33 @@ void hki_door_close(hki_tcp *t, bool forked)
 }
 
 /* If no descriptor is left, the one that was kept back serves those who connect in turn. */
-static int accept_next(hki_tcp *t)
+static bool release_spare(void *owner)
 {
-    int fd = hki_accept(t->listener);
-    if (!hki_no_descriptor(fd) || t->spare < 0) return fd;
+    hki_tcp *t = owner;
+    if (t->spare < 0) return false;
     hki_close(t->spare);
     t->spare = -1;
     /* It would be ready all the time. */
     hki_epoll_mod(t->epoll, t->listener, false, false, (uintptr_t)t | HKI_READY_LISTENER);
-    fd = hki_accept(t->listener);
-    if (fd < 0) hki_tcp_listen_on(t); /* nobody is there */
-    return fd;
+    return true;
 }
 
-void hki_door_add(hki_tcp *t, int fd)
+bool hki_door_add(void *tcp, int fd)
 {
+    hki_tcp *t = tcp;
     hki_pending *p = hki_acceptor_add(t->door, fd);
     p->has_spare_fd = t->spare < 0;
     if (hki_epoll_add(t->epoll, fd, true, false, (uintptr_t)p | HKI_READY_GUEST))
         hki_pending_remove(p, false);
     else
         hki_door_hear(p); /* it has spoken, if it is one of us */
+    return true;
 }
 
-bool hki_door_accept(hki_tcp *t)
+void hki_door_accept(hki_tcp *t)
 {
-    bool any = false;
-    for (int fd, k = 0; k < HKI_GUESTS && (fd = accept_next(t)) >= 0; k++, any = true)
-        hki_door_add(t, fd);
-    return any;
+    hki_accept_each(t->listener, hki_door_add, release_spare, t);
+    hki_tcp_listen_on(t); /* in case nobody has taken the spare descriptor */
 }
 
 /* ---- What a guest says */

@@ -17,10 +17,10 @@
 hki_acceptor *hki_door_open(hki_tcp *);
 /* Closes all descriptors that wait there. forked: those of the parent, whose epoll set stays. */
 void hki_door_close(hki_tcp *, bool forked);
-/* Takes over a connection as if it had just been accepted. */
-void hki_door_add(hki_tcp *, int fd);
-/* Lets in all who have connected; true: there are some. */
-bool hki_door_accept(hki_tcp *);
+/* Takes over a connection as if it had just been accepted. Returns true. */
+bool hki_door_add(void *tcp, int fd);
+/* Lets in all who have connected. */
+void hki_door_accept(hki_tcp *);
 /* Continues with a pending connection that is readable or has ended. */
 void hki_door_hear(hki_pending *);
 

@@ -103,7 +103,7 @@ static void close_socket(hki_link *l)
     hki_epoll_del(l->tcp->epoll, l->fd);
     hki_close(l->fd);
     l->fd = -1;
-    hki_connector_cancel(&l->connector);
+    hki_dialer_cancel(&l->dialer);
     hki_seal_free(l->seal);
     l->seal = NULL;
     l->sample = (hki_tcp_sample){0};
@@ -562,7 +562,7 @@ static bool answered(hki_link *l)
         (meant && l->written ? hki_link_fail : hki_link_broke)(l);
         if (meant && l->extra) l->state = HKI_CLOSED;
         return false;
-    } /* somebody else: the next address is tried (tcp_dial.c) */
+    } /* somebody else: the next address is tried (tcp_link_open.c) */
     l->state = HKI_UP;
     l->up_serial = l->hello.serial;
     l->since_us = hki_now_us();

@@ -21,7 +21,7 @@
 #define HKI_TCP_LINK_H
 
 #include "net/tcp/tcp.h"
-#include "net/tcp/tcp_connector.h"
+#include "net/tcp/tcp_dialer.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
@@ -76,18 +76,15 @@ struct hki_link {
     bool may_have_ended;           /* set by each sweep, so that the next write checks first */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
-    uint32_t address;              /* out: which of the peer's addresses is tried next */
-    uint32_t attempts;             /* out: to connect */
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
     uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
     uint32_t arrived;              /* messages on its earlier sockets */
     uint16_t up_serial;            /* hello.serial when it was last UP */
     uint64_t notified_us;          /* when a RESET frame last gave the peer its counts */
     uint64_t created_us;           /* when it last broke while UP, or else was dialed first */
-    int error; /* out: errno of the preferred address; EPROTO: it accepted, but gave no welcome */
     hki_hello hello;               /* in: what was said */
     hki_seal *seal;                /* encrypts what it sends; NULL: nothing does */
-    hki_connector connector;       /* out: while DIALING or PROVING */
+    hki_dialer dialer;             /* out. Its error EPROTO: accepted, but no welcome */
     uint8_t reply[HKI_HELLO];      /* out: to the hello */
     size_t reply_bytes;
     /* Bytes read and not understood yet. */
@@ -219,7 +216,7 @@ void hki_tcp_listen_on(hki_tcp *);
  * free. */
 void hki_tcp_starved(hki_tcp_comm *);
 
-/* ---- tcp_dial.c */
+/* ---- tcp_link_open.c */
 /* The link to that rank, dialed if there was none; it may be long in coming up. NULL without
  * memory. */
 hki_link *hki_tcp_dial_rank(hki_tcp_comm *, uint32_t peer, uint32_t channel, uint32_t index);

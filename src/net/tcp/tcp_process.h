@@ -18,7 +18,7 @@ typedef enum hki_reachability {
 typedef struct hki_remote_process {
     hki_reachability state;
     uint64_t since_us;         /* of that state */
-    uint32_t address;          /* hki_link.address of one that has reached it; 0: none has */
+    uint32_t address;          /* hki_dialer.next of a link that has reached it; 0: none has */
     _Atomic uint64_t cut_us;   /* when a link to it last ended that was not idle */
     bool refusals_are_final;   /* no firewall explains them, since its port has accepted before */
     bool dials_from_preferred; /* a link has come from its preferred address */

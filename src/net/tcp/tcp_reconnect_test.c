@@ -325,7 +325,7 @@ static uint32_t next_address(hki_link *l, uint64_t outage_s)
     hki_link_broke(l);
     l->created_us = hki_now_us() - outage_s * 1000000;
     hki_tcp_dial_next(l);
-    return (l->address - 1) % hki_link_addresses(l);
+    return l->dialer.current;
 }
 
 static void test_only_a_long_outage_changes_the_address(void **state)

@@ -8,17 +8,13 @@
 
 #define POOL_SOCKETS 4 /* one for each channel, so that a new communicator need not wait */
 #define RETRY_US 200000
-#define CONNECT_US 2000000
 #define ANSWER_US 10000000 /* at an address that has never worked, where a proxy may accept */
 #define REFILL_US 2000000  /* for a living peer to replace connections that a proxy has closed */
 
 struct hki_reverse_socket {
     hki_reverse_pool *pool;
     int fd;
-    hki_link_state state; /* DIALING, PROVING or UP */
-    uint64_t since_us;
-    uint32_t address;
-    hki_connector connector;
+    hki_dialer dialer;
 };
 
 struct hki_reverse_pool {
@@ -55,7 +51,9 @@ static hki_reverse_pool *add_pool(hki_tcp *t, uint64_t token, bool dials)
     if (!p) return NULL;
     *p = (hki_reverse_pool){.next = t->reverse_pools, .tcp = t, .token = token, .dials = dials};
     for (size_t i = 0; i < POOL_SOCKETS; i++)
-        p->sockets[i] = (hki_reverse_socket){.pool = p, .fd = -1};
+        p->sockets[i] = (hki_reverse_socket){.pool = p,
+                                             .fd = -1,
+                                             .dialer.connect_us = HKI_CONNECT_US};
     return t->reverse_pools = p;
 }
 
@@ -64,20 +62,19 @@ static int detach(hki_reverse_socket *s)
 {
     const int fd = s->fd;
     if (fd >= 0) hki_epoll_del(s->pool->tcp->epoll, fd);
-    hki_connector_cancel(&s->connector);
+    hki_dialer_cancel(&s->dialer);
     s->fd = -1;
     return fd;
 }
 
 static void drop(hki_reverse_socket *s) { hki_close(detach(s)); }
 
-static void attach(hki_reverse_socket *s, int fd, hki_link_state state)
+static void attach(hki_reverse_socket *s, int fd)
 {
+    const hki_reverse_pool *p = s->pool;
     s->fd = fd;
-    s->state = state;
-    s->since_us = hki_now_us();
-    if (fd < 0 || hki_epoll_add(s->pool->tcp->epoll, fd, state != HKI_DIALING, state == HKI_DIALING,
-                                (uintptr_t)s | HKI_READY_REVERSE))
+    if (fd < 0 ||
+        hki_epoll_add(p->tcp->epoll, fd, !p->dials, p->dials, (uintptr_t)s | HKI_READY_REVERSE))
         drop(s);
 }
 
@@ -88,14 +85,11 @@ static void dial(hki_reverse_socket *s)
     uint32_t rank;
     const hki_tcp_comm *c = find_peer(s->pool->tcp->comms, s->pool->token, &rank);
     if (!c) return;
-    const hki_peer *peer = c->peers[rank];
-    char address[64];
+    const hki_address_list list = hki_peer_addresses(c->peers[rank], false);
     hki_reverse_pool *p = s->pool;
-    if (!p->known) p->known = hki_peer_known_address(peer);
-    s->address = p->known ? p->known - 1 : s->since_us ? ++p->failures : 0;
-    s->address %= (uint32_t)hki_max(hki_peer_addresses(peer), 1);
-    hki_address_unpack(peer->address[s->address], address);
-    attach(s, hki_tcp_dial(address, peer->port), HKI_DIALING);
+    if (!p->known) p->known = hki_peer_known_address(c->peers[rank]);
+    s->dialer.next = p->known ? p->known - 1 : s->dialer.attempts ? ++p->failures : 0;
+    attach(s, hki_dialer_next(&s->dialer, &list));
 }
 
 void hki_reverse_offer(hki_tcp_comm *c, uint32_t peer)
@@ -115,25 +109,21 @@ static void advance(hki_reverse_socket *s)
                              .token = s->pool->token,
                              .channel = HKI_REVERSE_CHANNEL,
                              .key = job ? job->name : 0};
-    const hki_connect_state state = hki_connector_advance_to_rank(&s->connector, s->fd, &hello, job,
-                                                                  NULL);
+    const hki_connect_request request = hki_rank_request(&hello, job);
+    const hki_connect_state state = hki_dialer_advance(&s->dialer, s->fd, &request, NULL);
     if (state == HKI_CONNECT_PENDING) return;
-    if (state == HKI_CONNECT_UNREACHABLE || state == HKI_CONNECT_REJECTED ||
+    if (state > HKI_CONNECT_DONE ||
         hki_epoll_mod(t->epoll, s->fd, true, false, (uintptr_t)s | HKI_READY_REVERSE))
-        return drop(s);
-    s->state = state == HKI_CONNECT_DONE ? HKI_UP : HKI_PROVING;
+        drop(s);
 }
 
 void hki_reverse_sweep(hki_tcp *t, uint64_t now_us)
 {
     for (hki_reverse_pool *p = t->reverse_pools; p; p = p->next)
         for (hki_reverse_socket *s = p->sockets; p->dials && s < p->sockets + POOL_SOCKETS; s++) {
-            const bool is_unproven = s->state == HKI_DIALING ||
-                                     (s->state == HKI_PROVING && !p->known);
-            if (s->fd >= 0 && is_unproven &&
-                now_us > s->since_us + (s->state == HKI_DIALING ? CONNECT_US : ANSWER_US))
-                drop(s);
-            if (s->fd < 0 && now_us > s->since_us + RETRY_US) dial(s);
+            s->dialer.answer_us = p->known || s->dialer.state == HKI_CONNECT_DONE ? 0 : ANSWER_US;
+            if (now_us > hki_dialer_deadline_us(&s->dialer)) drop(s);
+            if (s->fd < 0 && now_us > s->dialer.since_us + RETRY_US) dial(s);
         }
 }
 
@@ -163,10 +153,10 @@ void hki_reverse_accept(hki_tcp *t, int fd, const hki_hello *hello)
     if (!p) return hki_close(fd);
     hki_reverse_socket *s = p->sockets; /* if none is free, one has broken unnoticed */
     for (hki_reverse_socket *other = s; other < p->sockets + POOL_SOCKETS; other++)
-        if (s->fd >= 0 && (other->fd < 0 || other->since_us < s->since_us)) s = other;
+        if (s->fd >= 0 && (other->fd < 0 || other->dialer.since_us < s->dialer.since_us)) s = other;
     drop(s);
     hki_tcp_tune(fd, 0);
-    attach(s, fd, HKI_UP);
+    attach(s, hki_dialer_adopt(&s->dialer, fd));
     if (is_new || p->closed_us) restart_links(p);
     p->closed_us = 0;
     t->pools_changed = true;
@@ -183,9 +173,10 @@ static bool is_open(hki_reverse_socket *s)
     return !n;
 }
 
-int hki_reverse_take(hki_tcp *t, uint64_t token, uint64_t cut_us)
+int hki_reverse_take(const hki_link *l)
 {
-    hki_reverse_pool *p = find_pool(t, token, false);
+    const uint64_t cut_us = hki_link_peer(l)->cut_us;
+    hki_reverse_pool *p = find_pool(l->tcp, l->hello.token, false);
     for (hki_reverse_socket *s = p->sockets; s < p->sockets + POOL_SOCKETS; s++)
         if (s->fd >= 0 && is_open(s)) return detach(s);
     if (!p->closed_us) return -EAGAIN;
@@ -201,7 +192,7 @@ static int on_input(hki_reverse_socket *s)
     if (n < 0) drop(s);
     if (n <= 0) return -1;
     const int fd = detach(s);
-    s->pool->known = s->address + 1;
+    s->pool->known = s->dialer.current + 1;
     dial(s);
     return fd;
 }
@@ -213,7 +204,7 @@ int hki_reverse_on_ready(hki_reverse_socket *s)
         s->pool->tcp->pools_changed |= !is_open(s);
         return -1;
     }
-    if (s->state == HKI_UP) return on_input(s);
+    if (s->dialer.state == HKI_CONNECT_DONE) return on_input(s);
     advance(s);
     return -1;
 }

@@ -74,7 +74,7 @@ static void an_address_that_works_is_kept(void **state)
     hki_address_pack("127.0.0.1", w.peer[1].address[1]);
     deliver(0, 8);
     assert_int_equal(hki_tcp_process(comm(0), 1)->address, 2);
-    assert_int_equal(hki_tcp_dial_rank(comm(0), 1, 1, 0)->address, 2);
+    assert_int_equal(hki_tcp_dial_rank(comm(0), 1, 1, 0)->dialer.next, 2);
 }
 
 static void a_full_lane_names_its_reader(void **state)

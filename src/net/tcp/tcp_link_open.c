@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Connects to another rank. It tries the addresses of that rank in turn, and decides when to give
- * up. */
+ * Opens a link to another rank with a dialer, and decides what its refusals mean. */
 #include "net/tcp/tcp_address.h"
 
 #include "net/tcp/tcp_reverse.h"
@@ -11,12 +10,13 @@
 #define REFUSALS 5 /* in a row, until this rank believes them */
 /* An address that has worked is retried for this long, because a connection never moves back. */
 #define OUTAGE_US 60000000
+#define ANSWER_US 30000000 /* the peer accepts when it next is inside the library */
 
 /* Has a link reached the peer before? Then the next address is the same one. */
 static bool dial_known(hki_link *l)
 {
     const uint32_t known = hki_link_peer(l)->address;
-    if (known) l->address = known - 1;
+    if (known) l->dialer.next = known - 1;
     return known > 0;
 }
 
@@ -25,18 +25,13 @@ static bool dial_known(hki_link *l)
  * whether it is the one. */
 static void dial_address(hki_link *l)
 {
-    const hki_peer *p = l->comm->peers[l->peer];
+    const hki_address_list list = hki_link_addresses(l);
     const uint32_t known = hki_link_working_address(l);
     const bool stays = known && !l->refused && hki_now_us() < l->created_us + OUTAGE_US;
     if (l->state == HKI_CLOSED) dial_known(l);
-    if (stays) l->address = known - 1;
-    for (uint32_t left = stays ? 1 : hki_link_addresses(l); left && l->fd < 0; left--) {
-        l->attempts++;
-        char address[64];
-        hki_link_address(l, l->address++, address);
-        l->fd = hki_tcp_dial(address, p->port);
-        if (l->fd < 0) hki_link_record_failure(l, -l->fd);
-    }
+    if (stays) l->dialer.next = known - 1;
+    for (uint32_t left = stays ? 1 : hki_max(list.n, 1); left && l->fd < 0; left--)
+        l->fd = hki_dialer_next(&l->dialer, &list);
 }
 
 void hki_tcp_dial_next(hki_link *l)
@@ -44,7 +39,7 @@ void hki_tcp_dial_next(hki_link *l)
     HKI_ASSERT(l->out && l->comm && l->fd < 0);
     l->is_reverse = hki_reverse_is_offered(l->tcp, l->hello.token);
     if (l->is_reverse)
-        l->fd = hki_reverse_take(l->tcp, l->hello.token, hki_link_peer(l)->cut_us);
+        l->fd = hki_dialer_adopt(&l->dialer, hki_reverse_take(l));
     else
         dial_address(l);
     if (l->is_reverse && l->fd == -ECONNREFUSED) {
@@ -77,6 +72,7 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
     l->fd = -1;
     l->inbox = l->own_inbox;
     l->out = true;
+    l->dialer = (hki_dialer){.connect_us = HKI_CONNECT_US, .answer_us = ANSWER_US};
     l->created_us = hki_now_us();
     l->peer = peer;
     l->channel = channel;
@@ -104,10 +100,9 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
  * Unless it was reached there before, all its addresses must say so. */
 static void on_unreachable(hki_link *l, int error)
 {
-    hki_link_record_failure(l, error);
     hki_link_broke(l);
     const bool refused = error == ECONNREFUSED, known = refused && dial_known(l);
-    const uint32_t all = known ? 0 : 1 + hki_link_addresses(l);
+    const uint32_t all = known ? 0 : 1 + hki_link_addresses(l).n;
     if (!refused) l->refused = 0;
     if (!refused || ++l->refused < hki_max(REFUSALS, all)) return hki_tcp_dial_next(l);
     if (!l->extra && !hki_link_peer(l)->refusals_are_final && !hki_link_peer(l)->exits)
@@ -125,23 +120,24 @@ bool hki_tcp_advance_dial(hki_link *l)
     hello.sent = l->written;
     hello.received = l->arrived;
     hello.serial++;
-    const hki_connect_state state = hki_connector_advance_to_rank(&l->connector, l->fd, &hello,
-                                                                  l->comm->job, &l->seal);
+    const hki_connect_request request = hki_rank_request(&hello, l->comm->job);
+    const hki_connect_state state = hki_dialer_advance(&l->dialer, l->fd, &request,
+                                                       request.cipher ? &l->seal : NULL);
     if (state == HKI_CONNECT_PENDING) return false;
     if (state == HKI_CONNECT_AUTHENTICATING && l->state == HKI_PROVING) return false;
     if (state == HKI_CONNECT_UNREACHABLE) {
-        on_unreachable(l, l->connector.error);
+        on_unreachable(l, l->dialer.error);
         return true;
     }
     if (l->state == HKI_DIALING) {
-        hki_link_record_failure(l, EPROTO); /* until the welcome */
+        hki_dialer_record_error(&l->dialer, EPROTO); /* until the welcome */
         l->refused = 0;                     /* it may have no time, or no descriptor, to answer */
         hki_link_peer(l)->refusals_are_final |= !l->is_reverse;
         l->hello = hello;
         l->since_us = hki_now_us();
         l->state = HKI_PROVING;
     }
-    if (l->connector.answered) hki_link_notify(l, HKI_LINK_ANSWERED);
+    if (l->dialer.answered) hki_link_notify(l, HKI_LINK_ANSWERED);
     if (state != HKI_CONNECT_AUTHENTICATING) l->was_rejected = state == HKI_CONNECT_REJECTED;
     /* Somebody else, or it had no time: it is dialed again. */
     if (state == HKI_CONNECT_REJECTED) hki_link_broke(l);
