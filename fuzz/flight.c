@@ -3,7 +3,7 @@
  * Flight records, peer files and query replies. Each input is parsed as it is. It is also applied
  * as a list of changes to the records of a valid job, which is then analyzed and printed. */
 #include "diag/recorder.h"
-#include "net/control/query.h"
+#include "control/query.h"
 #include "plan/call.h"
 #include "why/lines.h"
 #include "why/view.h"

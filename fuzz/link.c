@@ -4,7 +4,7 @@
  * than end the communicator. Checksums are put right, which chance would not find. */
 #include "base/wire.h"
 #include "diag/path_verdict.h"
-#include "net/control/board.h"
+#include "control/control.h"
 #include "net/tcp/tcp_door.h"
 #include "os/os.h"
 #include "target.h"

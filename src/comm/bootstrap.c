@@ -8,7 +8,7 @@
 #include "bootstrap/stream.h"
 #include "comm/links.h"
 #include "diag/log.h"
-#include "net/control/query.h"
+#include "control/query.h"
 #include "os/os.h"
 
 #include <stdio.h>

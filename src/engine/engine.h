@@ -17,7 +17,7 @@
 #include "engine/spin_credit.h"
 #include "engine/thread.h"
 #include "engine/workers.h"
-#include "net/control/board.h"
+#include "control/control.h"
 #include "os/lock.h"
 
 #include <pthread.h>

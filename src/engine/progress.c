@@ -4,7 +4,7 @@
  * waiting threads of this process. */
 #include "engine/engine.h"
 
-#include "net/control/intervals.h"
+#include "net/intervals.h"
 #include "os/os.h"
 
 /* Every LIVES_US some processes are looked at: all, if they are no more than LIVES_AT_ONCE, and all

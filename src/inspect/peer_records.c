@@ -2,7 +2,7 @@
 #include "inspect/peer_records.h"
 
 #include "diag/flight_prune.h"
-#include "net/control/query.h"
+#include "control/query.h"
 #include "os/os.h"
 
 #include <inttypes.h>

@@ -3,7 +3,7 @@
 #include "bootstrap/rendezvous.h"
 #include "comm/lifecycle.h"
 #include "comm/link_model.h"
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include <errno.h>
 #include <hocket/unstable/bootstrap.h>

@@ -4,7 +4,7 @@
 
 #include "base/wire.h"
 #include "inspect/peer_records.h"
-#include "net/control/remote.h"
+#include "control/remote.h"
 #include "os/os.h"
 #include "os/thread_activity.h"
 

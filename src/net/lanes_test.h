@@ -5,7 +5,7 @@
 #ifndef HKI_LANES_TEST_H
 #define HKI_LANES_TEST_H
 
-#include "net/control/board.h"
+#include "control/control.h"
 #include "os/os.h"
 
 #include <setjmp.h>

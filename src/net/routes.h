@@ -8,7 +8,7 @@
 #ifndef HKI_ROUTES_H
 #define HKI_ROUTES_H
 
-#include "net/control/board.h"
+#include "net/board.h"
 
 #define HKI_PORTS (4 + HKI_WORKER_CHANNELS) /* the most channels of a communicator */
 
@@ -32,10 +32,6 @@ static inline uint32_t hki_routes_job_rank(const hki_routes *routes, uint32_t ra
 
 /* Is any rank not local? Equal on all ranks; needs `shape` and `peers` alone. */
 bool hki_routes_leave_host(const hki_routes *);
-/* Opens the routes to peers; shape and peers are set, the rest is zero. `control` is the process's
- * control plane, or NULL if all ranks are local. `wanted` is a transport id. false: `with` says
- * why; close and free them all the same. */
-bool hki_routes_open(hki_routes *, hki_joining with, hki_end *control, uint32_t wanted);
 /* These two open a channel, or only its endpoint between hosts, unless that is open. They return
  * false without memory, and may be repeated. */
 bool hki_routes_open_channel(hki_routes *, uint32_t channel);

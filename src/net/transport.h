@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A transport moves data between ranks through endpoints (net/lane.h). It is one folder,
- * src/net/NAME, that defines one hki_transport. Failure detection is not its job: see net/control.
+ * src/net/NAME, that defines one hki_transport. Failure detection is not its job: see src/control.
  *
  * The engine's lock is held in all functions, and only `revoke` may wait. */
 #ifndef HKI_TRANSPORT_H

@@ -23,17 +23,17 @@ active proctype lender()
     if
     :: /* src/net/shm/shm_fifo.c: const uint32_t now = atomic_load(&q->acks->seq); */
         await(LENDER, ACK, 1, SEQ)
-    :: /* src/net/control/local.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
+    :: /* src/control/local.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
         store(LENDER, FAILED, 1, SEQ);
-        /* src/net/control/local.c: atomic_load(&v->head->asleep) */
+        /* src/control/local.c: atomic_load(&v->head->asleep) */
         look(LENDER, ASLEEP, asleep, KEPT(2, SEQ))
     :: /* src/failure/notify.c: atomic_store(&tasks->routes->bulletin->keeps_p2p, keeps_p2p); */
         store(LENDER, FAILED, 1, SEQ);
-        /* src/net/control/local.c: if (atomic_load(&b->bulletin->state) != HKI_RANK_LIVE) { */
+        /* src/control/local.c: if (atomic_load(&b->bulletin->state) != HKI_RANK_LIVE) { */
         look(LENDER, ASLEEP, asleep, KEPT(5, SEQ))
     :: /* src/net/routes.c: atomic_store(&r->bulletin->state, (uint32_t)HKI_RANK_LEFT); */
         store(LENDER, FAILED, 1, SEQ);
-        /* src/net/control/board.h: atomic_load(&b->bulletin->keeps_p2p) */
+        /* src/net/board.h: atomic_load(&b->bulletin->keeps_p2p) */
         look(LENDER, ASLEEP, asleep, KEPT(6, SEQ))
     fi;
     store(LENDER, LENT, 2, PLAIN)

@@ -39,7 +39,7 @@ active proctype reader()
         load(READER, POSTED);
         use(READER, POSTED, payload);
         assert(payload == 1)
-    :: /* src/net/control/local.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
+    :: /* src/control/local.c: atomic_store(&b->bulletin->state, (uint32_t)HKI_RANK_FAILED); */
         store(READER, FAILED, 1, KEPT(5, SEQ));
         /* src/net/shm/shm.c: atomic_load(&its->putting[k]) */
         await(READER, PUTTING, 0, SEQ);

@@ -6,7 +6,7 @@
 #include "comm/lifecycle.h"
 #include "comm/link_update.h"
 #include "diag/path_verdict.h"
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include <stdlib.h>
 #include <string.h>

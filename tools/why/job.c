@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "why/job.h"
 
-#include "net/control/query.h"
+#include "control/query.h"
 
 #include <assert.h>
 #include <stdio.h>

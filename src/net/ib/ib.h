@@ -22,7 +22,7 @@
 #ifndef HKI_IB_H
 #define HKI_IB_H
 
-#include "net/control/board.h"
+#include "net/board.h"
 #include "net/ib/ib_fifo.h"
 #include "net/ib/ib_sources.h"
 #include "net/ib/ib_worker.h"

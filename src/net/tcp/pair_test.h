@@ -3,7 +3,7 @@
 #ifndef HKI_TCP_PAIR_TEST_H
 #define HKI_TCP_PAIR_TEST_H
 
-#include "net/control/remote.h"
+#include "control/remote.h"
 #include "net/lanes_test.h"
 #include "net/tcp/tcp_door.h"
 #include "net/tcp/tcp_shared.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Authenticated TCP connections, and the data path over them. The control plane (net/control) owns
+ * Authenticated TCP connections, and the data path over them. The control plane (src/control) owns
  * the structs below and gets connection events and control frames through callbacks.
  *
  * The engine's lock guards all of it. Within a parallel region, each thread has the links of one

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Who is let in by the port of a process whose job has a key. The test holds the other ends. */
-#include "net/control/board.h"
+#include "control/control.h"
 #include "net/tcp/tcp_door.h"
 #include "net/tcp/tcp_reverse.h"
 #include "test.h"

@@ -4,7 +4,7 @@
  *
  * Nothing is resent. The link keeps its queue and all that has arrived. Its dialer's next hello
  * says how many messages it has sent and received, and the other end compares that with its own
- * counts. If that takes long, both ends send their counts in RESET frames (net/control).
+ * counts. If that takes long, both ends send their counts in RESET frames (src/control).
  * The engine's lock is held. */
 #ifndef HKI_TCP_REOPEN_H
 #define HKI_TCP_REOPEN_H

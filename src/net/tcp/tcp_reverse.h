@@ -18,8 +18,8 @@ void hki_reverse_offer(hki_tcp_comm *, uint32_t peer);
 void hki_reverse_accept(hki_tcp *, int fd, const hki_hello *);
 /* Returns whether that process offers connections to this one. */
 bool hki_reverse_is_offered(const hki_tcp *, uint64_t token);
-/* Returns one for a link, or -EAGAIN. Returns -ECONNREFUSED if the process has closed them: they have
- * ended together with a busy link, or were not replaced. */
+/* Returns one for a link, or -EAGAIN. Returns -ECONNREFUSED if the process has closed them: they
+ * have ended together with a busy link, or were not replaced. */
 int hki_reverse_take(const hki_link *);
 
 /* Returns a connection that the peer has taken, to be treated as accepted, or -1. */

@@ -83,7 +83,7 @@ void hki_sim_wake(hki_sim *, uint32_t rank);
 /* The rank reads no message any more. */
 void hki_sim_leave(hki_sim *, uint32_t rank);
 /* The buffers of its calls are their callers' again: from now on nobody stores there, and whoever
- * reads what it lent finds the port broken, as net/control/board.h says of `fail`. */
+ * reads what it lent finds the port broken, as net/board.h says of `fail`. */
 void hki_sim_withdraw(hki_sim *, uint32_t rank);
 
 /* Hears of each message as it is sent. */

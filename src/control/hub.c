@@ -3,7 +3,7 @@
  * Handles processes that cannot be dialed. One process of a job, the hub, has a control link to
  * each on another machine, in whichever direction works. It passes on requests to connect back. It
  * also knows whether a port refuses because its process has ended, or because of a firewall. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "net/tcp/tcp_reverse.h"
 #include "os/os.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Exchanges failure reports and exit notices with ranks on other hosts. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "net/tcp/tcp_reopen.h"
 #include "os/os.h"

@@ -1,7 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Who gets a flight record from a control port. The test holds the asking end. */
+#include "control/query.h"
+
+#include "control/control.h"
 #include "inspect/flight.h"
-#include "net/control/query.h"
 #include "net/tcp/tcp_door.h"
 #include "test.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Exchanges call records and wait states with ranks on other hosts. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "os/os.h"
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The asking side of status queries. It asks all ranks at once, each at all its addresses. */
-#include "net/control/query.h"
+#include "control/query.h"
 
 #include "base/wire.h"
 #include "net/tcp/tcp_dialer.h"

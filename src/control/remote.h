@@ -1,15 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * State of the control plane between hosts; internal to net/control. It owns the TCP listener and
+ * State of the control plane between hosts; internal to src/control. It owns the TCP listener and
  * connections of the process, and outlives communicators. Heartbeats use a connection without
  * data, so unread messages cannot delay them. The communicators of one bootstrap, a job, share
  * those connections and what is known of each process. The engine's lock guards all of it. */
 #ifndef HKI_CONTROL_REMOTE_H
 #define HKI_CONTROL_REMOTE_H
 
-#include "net/control/board.h"
-#include "net/control/job.h"
-#include "net/control/path_health.h"
+#include "control/control.h"
+#include "control/job.h"
+#include "control/path_health.h"
 
 #define HKI_ENDED 64
 /* Peers that get heartbeats at the full rate. More of them share the traffic of so many. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Bounds the control frames that a rank sends. All ranks take turns in one thread, over loopback,
  * and ask what failure/detect.c asks. Load only lowers the counts. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "concurrent_cases.h"
 #include "frame_count.h"

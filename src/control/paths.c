@@ -3,7 +3,7 @@
  * Samples the connections to other hosts, and keeps their paths in the flight record. Only a sender
  * sees a fault, and a status query may not cross the faulty link. So ranks pass faults on over the
  * control connections, and every host's records have them. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "base/wire.h"
 #include "diag/log.h"

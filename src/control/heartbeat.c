@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Sends heartbeats to ranks on other hosts and derives their state. Silence is timed per process,
  * so it keeps counting when one communicator ends and the next waits for the same process. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "os/os.h"
 #include "os/tcp_info.h"

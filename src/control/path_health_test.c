@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The verdicts on a path with one data and one control connection, from constructed samples. */
-#include "net/control/path_health.h"
+#include "control/path_health.h"
 
 #include "test.h"
 

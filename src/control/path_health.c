@@ -7,7 +7,7 @@
  *
  * The thresholds were chosen with BBR and CUBIC on the emulated links of tests/campaigns/why_links.
  */
-#include "net/control/path_health.h"
+#include "control/path_health.h"
 
 #include "base/base.h"
 

@@ -2,12 +2,12 @@
  *
  * The interface of the control plane (hki_board): heartbeats, call records and failure reports.
  *
- * Within a host it reads the peers' status blocks in shared memory (local.c). Between hosts it
- * exchanges frames over TCP (remote.h), whichever transport moves the data. */
+ * Within a host it reads the peers' status blocks in shared memory (control/local.c). Between hosts
+ * it exchanges frames over TCP (control/remote.h), whichever transport moves the data. */
 #ifndef HKI_BOARD_H
 #define HKI_BOARD_H
 
-#include "net/control/intervals.h"
+#include "net/intervals.h"
 #include "net/transport.h"
 
 /* What has become of a rank. */
@@ -97,24 +97,6 @@ struct hki_board {
     const hki_transport *transport; /* moves the data to the same ranks */
     void *context;                  /* of that transport */
 };
-
-/* The listener and connections of a process, shared by its communicators. */
-extern const hki_end_ops hki_control_plane;
-
-/* Return the two sides of a communicator's control plane, or NULL on failure. Their transports are
- * shared memory and TCP until the caller sets others. `own` is the local side's status block. */
-hki_board *hki_control_join_local(const hki_joining *);
-hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bulletin *own);
-
-/* Returns the round trip to the most distant peer of this process so far; 0 for NULL or a mock.
- * The kernel measures it, so it needs no link probe, and differs between ranks. */
-uint64_t hki_control_round_trip_us(hki_board *remote);
-/* Takes over the bootstrap connection with a rank. Until a control link is up, only its end can
- * show the death of a process that cannot be dialed. `seal` may be NULL. */
-struct hki_seal;
-void hki_control_keep_bootstrap(hki_board *remote, uint32_t rank, int fd, struct hki_seal *seal);
-/* Passes on the latency and the streams that the bootstrap has found. */
-void hki_control_set_shape(hki_board *remote, const hki_shape *);
 
 static inline bool hki_board_has_ended(hki_board *remote, uint32_t rank)
 {

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Opens and closes the control plane between hosts, and dispatches what its connections deliver. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
-#include "net/control/query.h"
+#include "control/query.h"
 #include "net/tcp/tcp_address.h"
 #include "os/os.h"
 #include "os/tcp_info.h"

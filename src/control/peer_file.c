@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Writes the peer file, from which tools learn where to send status queries. */
-#include "net/control/query.h"
+#include "control/query.h"
 
 #include "base/wire.h"
-#include "net/control/remote.h"
+#include "control/remote.h"
 #include "os/os.h"
 
 #include <inttypes.h>

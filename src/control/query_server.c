@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * A rank's side of status queries. */
-#include "net/control/query.h"
+#include "control/query.h"
 
 #include "net/tcp/tcp_seal.h"
 #include "os/os.h"

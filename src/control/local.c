@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The control plane within a host: reads the peers' status blocks and process states. */
-#include "net/control/board.h"
+#include "control/control.h"
 
 #include "net/shm/shm_area.h"
 #include "os/clock.h"

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The control links of a job, and the state of the processes at their other ends. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "net/tcp/tcp_address.h"
 #include "os/os.h"

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Keeps a bootstrap connection open until a control link replaces it. Creation does not wait for
  * those links, and a process behind a firewall or a proxy may die before its own is up. */
-#include "net/control/remote.h"
+#include "control/remote.h"
 
 #include "os/os.h"
 
