@@ -2,11 +2,8 @@
  * Any bytes are a plan or an error; a plan that was read prints to what reads as the same plan; and
  * whatever was read, the passes and the checker can take. */
 #include "inspect/holds.h"
-#include "inspect/text.h"
-#include "plan/check.h"
+#include "inspect/plans.h"
 #include "target.h"
-
-#include <hocket/unstable/plan.h>
 
 enum { RANKS = 5 };
 
@@ -29,7 +26,7 @@ static void round_trip(const hki_plan *p)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     char cause[HK_TOOL_TEXT] = "";
-    MUST(hk_tool_plans_may_start(size ? (const char *)data : "", size, cause) || *cause);
+    MUST(hki_plans_may_start(size ? (const char *)data : "", size, cause) || *cause);
     hki_plan plans[RANKS], *at[RANKS];
     char error[HKI_TEXT_ERROR];
     hki_check_report report;

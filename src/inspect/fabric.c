@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/fabric.h"
 
-void hki_fabric_init(hki_fabric *n, uint32_t hosts, const hk_tool_cluster *c)
+void hki_fabric_init(hki_fabric *n, uint32_t hosts, uint32_t hosts_per_switch,
+                     uint32_t edge_uplinks)
 {
-    const uint32_t ports = c->hosts_per_switch ? c->hosts_per_switch : hosts + 1;
+    const uint32_t ports = hosts_per_switch ? hosts_per_switch : hosts + 1;
     uint64_t below = 1, uplinks = 1;
     *n = (hki_fabric){.hosts = hosts};
     for (; below == 1 || below < hosts; n->levels++) {
@@ -14,7 +15,7 @@ void hki_fabric_init(hki_fabric *n, uint32_t hosts, const hk_tool_cluster *c)
         n->level[n->levels].groups = groups;
         n->level[n->levels].first = n->links;
         n->links += 2 * groups * (uint32_t)uplinks;
-        uplinks *= below == 1 && c->hosts_per_switch ? c->uplinks : ports;
+        uplinks *= below == 1 && hosts_per_switch ? edge_uplinks : ports;
         below *= ports;
     }
 }
@@ -38,14 +39,14 @@ uint32_t hki_fabric_path(const hki_fabric *n, uint32_t from, uint32_t to,
     return used;
 }
 
-hk_tool_link hki_fabric_link(const hki_fabric *n, uint32_t link)
+hki_fabric_place hki_fabric_link(const hki_fabric *n, uint32_t link)
 {
     uint32_t i = 0;
     while (i + 1 < n->levels && link >= n->level[i + 1].first)
         i++;
     const uint32_t at = link - n->level[i].first, up = n->level[i].groups * n->level[i].uplinks;
-    return (hk_tool_link){.level = i,
-                          .down = at >= up,
-                          .group = at % up / n->level[i].uplinks,
-                          .number = at % n->level[i].uplinks};
+    return (hki_fabric_place){.level = i,
+                              .down = at >= up,
+                              .group = at % up / n->level[i].uplinks,
+                              .number = at % n->level[i].uplinks};
 }

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * A network of switches, as hk_tool_cluster describes it: a fat tree, of which a star is the
+ * A network of switches: a fat tree, of which a star is the
  * smallest. A switch at the edge has `hosts_per_switch` hosts and `uplinks` links to the switches
  * above. Further up there are as many links down as up. A message goes up as far as necessary, and
  * its destination determines the way, so that messages to different hosts meet as little as
@@ -11,8 +11,6 @@
 #define HKI_FABRIC_H
 
 #include "base/base.h"
-
-#include <hocket/unstable/plan.h>
 
 enum {
     HKI_FABRIC_LEVELS = 20, /* of 2^20 hosts, two on each switch */
@@ -30,10 +28,17 @@ typedef struct hki_fabric {
     } level[HKI_FABRIC_LEVELS];
 } hki_fabric;
 
-void hki_fabric_init(hki_fabric *, uint32_t hosts, const hk_tool_cluster *);
+typedef struct hki_fabric_place {
+    uint32_t level;
+    uint32_t group, number; /* of which host or group, and which of its links */
+    bool down;              /* towards the hosts */
+} hki_fabric_place;
+
+/* With 0 hosts per switch, all are on one. */
+void hki_fabric_init(hki_fabric *, uint32_t hosts, uint32_t hosts_per_switch, uint32_t uplinks);
 /* Fills link[] and returns how many there are on the way between two hosts. */
 uint32_t hki_fabric_path(const hki_fabric *, uint32_t from, uint32_t to,
                          uint32_t link[HKI_FABRIC_PATH]);
-hk_tool_link hki_fabric_link(const hki_fabric *, uint32_t link);
+hki_fabric_place hki_fabric_link(const hki_fabric *, uint32_t link);
 
 #endif

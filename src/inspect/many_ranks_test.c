@@ -1,55 +1,57 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Counts and predictions for many ranks on one host. */
-#include "inspect/tool_plans.h"
+#include "inspect/simulate.h"
 #include "test.h"
-
-#include <hocket/unstable/locality.h>
 
 #define SERVER "64 numa 32 l3 8"
 enum { LARGE = 16 << 20, MAX_RANKS = 128 };
 
-static char error[HK_TOOL_TEXT];
+typedef struct chosen_call {
+    const hki_algo *algo;
+    hki_call call;
+} chosen_call;
 
-/* Returns the call with the default algorithm. `bytes` are those of the full vector. */
-static hk_tool_call call_of(const char *op, const char *hosts, hk_dtype dtype, size_t bytes)
+/* Returns the call with the default algorithm. `bytes` are those of the full vector. Its layout
+ * stays until the next one. */
+static chosen_call call_of(const char *op, const char *hosts, hk_dtype dtype, size_t bytes)
 {
-    hki_op known = HKI_ALL_REDUCE;
-    hk_tool_call c = {.op = op, .hosts = hosts, .dtype = dtype, .redop = HK_SUM};
-    c.ranks = hk_tool_hosts(hosts, NULL, 0, error);
-    assert_true(c.ranks && hki_op_parse(op, &known));
-    const size_t blocks = hki_ops[known].in.is == HKI_VECTOR ? 1 : hki_max(c.ranks, 1);
+    static hki_layout *layout;
+    const char *why;
+    hki_free(layout);
+    assert_int_equal(hki_layout_read(hosts, strlen(hosts), &layout, &why), HK_OK);
+    hki_call c = {.ranks = layout->ranks, .layout = layout, .dtype = dtype, .redop = HK_SUM};
+    assert_true(hki_op_parse(op, &c.op));
+    const size_t blocks = hki_ops[c.op].in.is == HKI_VECTOR ? 1 : hki_max(c.ranks, 1);
     c.count = hki_max(bytes / hk_dtype_size(dtype) / blocks, 1);
-    c.algorithm = hk_tool_choice(&c, 0);
-    return c;
+    return (chosen_call){hki_estimate_choice(c, 0), c};
 }
 
-static hk_tool_plans *plans_of(hk_tool_call c)
+static hki_plans *plans_of(chosen_call c)
 {
-    c.slots = hk_tool_slots(&c, 0);
-    hk_tool_plans *plans = hk_tool_plans_build(&c, HK_TOOL_ALL_RANKS, error);
+    char error[HK_TOOL_TEXT];
+    c.call.slots = hki_estimate_slots(c.algo, c.call, 0);
+    hki_plans *plans = hki_plans_build(c.algo, c.call, HKI_EVERY_RANK, error);
     assert_non_null(plans);
     return plans;
 }
 
-static hk_tool_traffic traffic_of(hk_tool_call c)
+static hki_traffic traffic_of(chosen_call c)
 {
-    hk_tool_traffic traffic;
-    hk_tool_plans *plans = plans_of(c);
-    hk_tool_plans_traffic(plans, &traffic);
-    hk_tool_plans_free(plans);
+    hki_plans *plans = plans_of(c);
+    const hki_traffic traffic = hki_plans_traffic(plans);
+    hki_plans_free(plans);
     return traffic;
 }
 
-static hk_tool_prediction predict(hk_tool_call c)
+static hki_prediction predict(chosen_call c)
 {
-    hk_tool_rates rates;
-    hk_tool_prediction prediction;
-    hk_tool_plans *plans = plans_of(c);
-    hk_tool_rates_usual(&rates);
-    rates.link_gb_per_s = 12.5;
-    assert_true(hk_tool_plans_predict(plans, &rates, &prediction));
-    hk_tool_plans_free(plans);
+    hki_rates rates = HKI_RATES_USUAL;
+    hki_prediction prediction;
+    hki_plans *plans = plans_of(c);
+    rates.link_ps = 80;
+    assert_true(hki_estimate(plans, &rates, &prediction));
+    hki_plans_free(plans);
     return prediction;
 }
 
@@ -75,9 +77,9 @@ static void data_crosses_each_boundary_once(void **state)
         for (size_t k = 0; k < 2 * HKI_COUNT(ops); k++) {
             const size_t op = k / 2;
             const bool narrow = k % 2, rounds_twice = narrow && op < 2;
-            hk_tool_call c = call_of(ops[op], cases[i].hosts, narrow ? HK_BF16 : HK_F32, LARGE);
-            c.root = op == 3 ? 5 : 0;
-            const hk_tool_traffic t = traffic_of(c);
+            chosen_call c = call_of(ops[op], cases[i].hosts, narrow ? HK_BF16 : HK_F32, LARGE);
+            c.call.root = op == 3 ? 5 : 0;
+            const hki_traffic t = traffic_of(c);
             const double bytes = op ? LARGE : 2 * LARGE;
             /* Two roundings allow partial sums at the outermost level only. */
             if (!rounds_twice || t.hosts == 0) assert_near(t.numa, cases[i].numa * bytes);
@@ -89,13 +91,15 @@ static void all_ranks_reduce_in_parallel(void **state)
 {
     static const char *const hosts[] = {"17", "37", "64", "48+48"};
     for (size_t i = 0; i < 2 * HKI_COUNT(hosts); i++) {
-        hk_tool_call c = call_of(i % 2 ? "all_reduce" : "reduce_scatter", hosts[i / 2], HK_BF16,
-                                 LARGE);
-        if (c.ranks <= 64) c.algorithm = "direct"; /* as under strict determinism */
-        const hk_tool_prediction p = predict(c);
-        assert_string_equal(p.limit, "CPU");
+        chosen_call c = call_of(i % 2 ? "all_reduce" : "reduce_scatter", hosts[i / 2], HK_BF16,
+                                LARGE);
+        if (c.call.ranks <= 64)
+            c.algo = hki_algo_find(c.call.op, "direct"); /* as under strict determinism */
+        const hki_prediction p = predict(c);
+        assert_int_equal(p.limit, HKI_LIMIT_CPU);
         assert_in_range(p.percent, 80, 100);
-        assert_int_equal(hk_tool_slots(&c, 2), HK_TOOL_USUAL_SLOTS); /* oversubscribed */
+        assert_int_equal(hki_estimate_slots(c.algo, c.call, 2),
+                         HK_TOOL_USUAL_SLOTS); /* oversubscribed */
     }
 }
 
@@ -105,15 +109,15 @@ typedef struct line_count {
 
 /* Returns the most shared cache lines of any rank. A message has a FIFO entry for each reader,
  * which holds 48 bytes, and each reader has an acknowledgment line for each sender. */
-static line_count lines_of(hk_tool_call c)
+static line_count lines_of(chosen_call c)
 {
     line_count of[MAX_RANKS] = {0}, most = {0};
-    hk_tool_plans *plans = plans_of(c);
-    for (uint32_t r = 0; r < c.ranks; r++) {
+    hki_plans *plans = plans_of(c);
+    for (uint32_t r = 0; r < c.call.ranks; r++) {
         const hki_plan *p = plans->at[r];
         bool acknowledges[MAX_RANKS] = {0};
         for (const hki_step *s = p->steps; s < p->steps + p->nsteps; s++) {
-            const size_t bytes = hki_slice_elems(p, s->slice) * hk_dtype_size(c.dtype);
+            const size_t bytes = hki_slice_elems(p, s->slice) * hk_dtype_size(c.call.dtype);
             const size_t payload = bytes > 48 ? (bytes + HKI_LINE - 1) / HKI_LINE : 0;
             of[r].written += s->nto + payload * (s->nto * bytes > 512 ? 1 : s->nto);
             for (uint32_t k = 0; k < s->nto; k++) {
@@ -124,37 +128,37 @@ static line_count lines_of(hk_tool_call c)
             }
         }
     }
-    for (uint32_t r = 0; r < c.ranks; r++)
+    for (uint32_t r = 0; r < c.call.ranks; r++)
         most = (line_count){hki_max(most.written, of[r].written), hki_max(most.read, of[r].read)};
-    hk_tool_plans_free(plans);
-    print_message("%s, %zu %s by %s: %zu lines written, %zu read\n", c.hosts, c.count,
-                  hk_dtype_name(c.dtype), c.algorithm, most.written, most.read);
+    hki_plans_free(plans);
+    print_message("%u ranks, %zu %s by %s: %zu lines written, %zu read\n", c.call.ranks,
+                  c.call.count, hk_dtype_name(c.call.dtype), c.algo->name, most.written, most.read);
     return most;
 }
 
 static void small_sums_touch_few_cache_lines(void **state)
 {
     for (int known = 0; known < 2; known++) {
-        hk_tool_call c = call_of("all_reduce", known ? SERVER : "64", HK_BF16, 1024);
+        chosen_call c = call_of("all_reduce", known ? SERVER : "64", HK_BF16, 1024);
         const line_count chosen = lines_of(c);
-        c.algorithm = "direct";
+        c.algo = hki_algo_find(c.call.op, "direct");
         const line_count direct = lines_of(c);
         assert_true(2 * chosen.written <= direct.written && 2 * chosen.read <= direct.read);
     }
     assert_in_range(lines_of(call_of("all_reduce", "16", HK_F32, 8192)).read, 1, 512);
-    assert_string_equal(call_of("all_reduce", "2 numa 1", HK_F32, 48 << 10).algorithm, "one_shot");
+    assert_string_equal(call_of("all_reduce", "2 numa 1", HK_F32, 48 << 10).algo->name, "one_shot");
 }
 
 /* Compares with the algorithms that are precise enough for the type. */
-static double ratio_to_best(hk_tool_call c)
+static double ratio_to_best(chosen_call c)
 {
-    const double chosen = predict(c).us;
+    const double chosen = (double)predict(c).ns / 1000;
     double best = chosen;
-    hk_tool_algo a;
-    for (size_t i = 0; hk_tool_algo_at(i, &a); i++) {
-        if (strcmp(a.op, c.op) != 0 || (c.dtype == HK_BF16 && !a.roundings)) continue;
-        c.algorithm = a.name;
-        const double us = predict(c).us;
+    HKI_EACH_ALGO (a, c.call.op) {
+        if (c.call.dtype == HK_BF16 && !(a->traits & (HKI_REDUCES_ONCE | HKI_REDUCES_TWICE)))
+            continue;
+        c.algo = a;
+        const double us = (double)predict(c).ns / 1000;
         if (!(us >= best)) best = us;
     }
     return chosen / best;
@@ -183,20 +187,21 @@ static void the_choice_is_near_the_best(void **state)
 
 static void the_simulator_agrees_with_the_predictor(void **state)
 {
-    hk_tool_cluster cluster = {.ranks_per_host = 64};
-    hk_tool_rates_usual(&cluster.rates);
+    const hki_cluster cluster = {.rates = HKI_RATES_USUAL};
     for (int flat = 0; flat < 2; flat++) {
-        hk_tool_call c = call_of("all_reduce", SERVER, HK_F32, LARGE);
-        hk_tool_simulation result;
-        hk_tool_traffic simulated;
-        if (flat) c.algorithm = "direct";
-        const hk_tool_locality groups = {.ranks_per_numa = 32, .ranks_per_l3 = 8};
-        assert_int_equal(
-            hk_tool_simulate_locality(&c, &cluster, &groups, &result, &simulated, error), HK_OK);
-        const hk_tool_traffic counted = traffic_of(c);
-        assert_near(simulated.numa, counted.numa);
-        assert_near(simulated.l3, counted.l3);
-        assert_in_range((int)(100 * result.us / predict(c).us), 80, 125);
+        chosen_call c = call_of("all_reduce", SERVER, HK_F32, LARGE);
+        hki_simulation result;
+        const char *why;
+        if (flat) c.algo = hki_algo_find(c.call.op, "direct");
+        hki_call call = c.call;
+        hki_layout *layout = hki_simulate_layout(64, 64, 32, 8);
+        call.layout = layout;
+        assert_int_equal(hki_simulate(c.algo, call, &cluster, &result, &why), HK_OK);
+        hki_free(layout);
+        const hki_traffic counted = traffic_of(c);
+        assert_near(result.traffic.numa, counted.numa);
+        assert_near(result.traffic.l3, counted.l3);
+        assert_in_range((int)(1e5 * result.us / (double)predict(c).ns), 80, 125);
     }
 }
 

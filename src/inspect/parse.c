@@ -6,7 +6,6 @@
 #include "base/value.h"
 
 #include <ctype.h>
-#include <hocket/unstable/plan.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -543,7 +542,7 @@ static bool finish(parser *c)
 /* Checks the format version of the whole file, before any syntax that a newer one may have. */
 static bool known_version(parser c)
 {
-    static const char marker[] = HK_TOOL_PLAN_FORMAT_LINE;
+    static const char marker[] = HKI_TEXT_FORMAT_LINE;
     const char *found = memmem(c.text, (size_t)(c.end - c.text), marker, sizeof marker - 1);
     uint32_t version = 0;
     if (!found) return true;
@@ -554,9 +553,9 @@ static bool known_version(parser c)
     c.stop = c.end;
     if (!digit_next(&c)) return true;
     if (!number32(&c, "the format version", UINT32_MAX, &version)) return false;
-    return version <= HK_TOOL_PLAN_FORMAT ||
+    return version <= HKI_TEXT_FORMAT ||
            bad(&c, "plan format %u is newer than format %d of this release: upgrade hocket",
-               version, HK_TOOL_PLAN_FORMAT);
+               version, HKI_TEXT_FORMAT);
 }
 
 hk_status hki_plan_parse(const char *text, size_t len, size_t *used, hki_plan *out,

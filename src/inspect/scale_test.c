@@ -2,60 +2,70 @@
  *
  * Simulates thousands of ranks. Small clusters do not show everything: ranks that wait for each
  * other in a row, one after another, cost little among 8 and very much among 4096. */
-#include "tune/choose.h"
+#include "inspect/simulate.h"
 #include "test.h"
 
-#include <hocket/unstable/plan.h>
-
-static char error[HK_TOOL_TEXT];
+static const char *error;
 
 enum { MIB = 1 << 20 };
 
-/* Messages cost next to nothing, so that bytes determine the time. */
-static const hk_tool_cluster star = {.ranks_per_host = 1,
-                                     .rates = {.near = {0.001, 0, 10},
-                                               .far = {.message_us = 0.001},
-                                               .reduce_gb_per_s = 20,
-                                               .link_gb_per_s = 12.5},
-                                     .slot_bytes = 64 * MIB}; /* no chunks: formulas know none */
+typedef struct test_cluster {
+    uint32_t ranks_per_host;
+    hki_cluster is;
+} test_cluster;
 
-static hk_status simulate(const char *algorithm, uint32_t ranks, size_t bytes,
-                          const hk_tool_cluster *cluster, hk_tool_simulation *result)
+/* Messages cost next to nothing, so that bytes determine the time. */
+static const test_cluster star = {
+    1,
+    {.rates = {.near = {1, 0, 100}, .far = {.message_ns = 1}, .reduce_ps = 50, .link_ps = 80},
+     .slot_bytes = 64 * MIB}}; /* no chunks: formulas know none */
+
+static hk_status simulate_call(const hki_algo *a, hki_call call, const test_cluster *cluster,
+                               hki_simulation *result)
 {
-    const hk_tool_call call = {.op = "all_reduce",
-                               .algorithm = algorithm,
-                               .ranks = ranks,
-                               .count = bytes / sizeof(float),
-                               .dtype = HK_F32,
-                               .redop = HK_SUM};
-    return hk_tool_simulate(&call, cluster, result, error);
+    hki_layout *layout = hki_simulate_layout(call.ranks, cluster->ranks_per_host, 0, 0);
+    call.layout = layout;
+    call.redop = HK_SUM;
+    const hk_status status = layout ? hki_simulate(a, call, &cluster->is, result, &error)
+                                    : HK_NO_MEMORY;
+    hki_free(layout);
+    return status;
 }
 
-static double time_of(const char *algorithm, uint32_t ranks, const hk_tool_cluster *cluster)
+static hk_status simulate(const char *algorithm, uint32_t ranks, size_t bytes,
+                          const test_cluster *cluster, hki_simulation *result)
 {
-    hk_tool_simulation s;
+    const hki_call call = {.op = HKI_ALL_REDUCE,
+                           .ranks = ranks,
+                           .count = bytes / sizeof(float),
+                           .dtype = HK_F32};
+    return simulate_call(hki_algo_find(call.op, algorithm), call, cluster, result);
+}
+
+static double time_of(const char *algorithm, uint32_t ranks, const test_cluster *cluster)
+{
+    hki_simulation s;
     if (simulate(algorithm, ranks, 64 * MIB, cluster, &s)) fail_msg("%s", error);
     return s.us;
 }
 
 /* The time of a chain of whole vectors, if the algorithm sends nothing else; otherwise 0. */
-static double chain_us(const hki_algo *a, uint32_t ranks, size_t bytes, const hk_tool_cluster *k)
+static double chain_us(const hki_algo *a, uint32_t ranks, size_t bytes, const test_cluster *k)
 {
     const hki_call c = {.op = HKI_ALL_REDUCE, .ranks = ranks, .count = bytes / sizeof(float)};
     const hki_cost cost = a->cost ? a->cost(&c) : (hki_cost){0};
     if (cost.busiest != cost.messages * c.count) return 0;
-    return (double)(cost.rounds * bytes) *
-           (1e-3 / k->rates.link_gb_per_s + 2e-3 / k->rates.reduce_gb_per_s);
+    return (double)(cost.rounds * bytes) * 1e-6 * (k->is.rates.link_ps + 2 * k->is.rates.reduce_ps);
 }
 
 /* If nobody waits without need, a call takes about as long as the busiest rank and the busiest link
  * work, one after the other, or as its longest chain of messages. */
-static void check_queues(const char *algorithm, const hk_tool_cluster *cluster)
+static void check_queues(const char *algorithm, const test_cluster *cluster)
 {
     const size_t bytes = 64 * MIB;
     const hki_algo *a = hki_algo_find(HKI_ALL_REDUCE, algorithm);
     uint32_t ranks = 4096;
-    hk_tool_simulation s;
+    hki_simulation s;
     if (simulate(algorithm, ranks, bytes, cluster, &s) == HK_UNSUPPORTED) ranks = 256;
     if (simulate(algorithm, ranks, bytes, cluster, &s)) fail_msg("%s", error);
     const double chain = chain_us(a, ranks, bytes, cluster), work = s.rank_us + s.link_us,
@@ -67,63 +77,64 @@ static void check_queues(const char *algorithm, const hk_tool_cluster *cluster)
 
 static void test_no_algorithm_makes_ranks_queue(void **state)
 {
-    hk_tool_cluster hosts = star;
-    hk_tool_algo a;
+    test_cluster hosts = star;
+    size_t i = 0;
     hosts.ranks_per_host = 64;
-    for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
-        if (!strcmp(a.op, "all_reduce")) {
-            if (in_sample(i, 2, 0)) check_queues(a.name, &star);
-            if (in_sample(i + 1, 2, 0)) check_queues(a.name, &hosts);
-        }
+    HKI_EACH_ALGO (a, HKI_ALL_REDUCE) {
+        if (in_sample(i, 2, 0)) check_queues(a->name, &star);
+        if (in_sample(++i, 2, 0)) check_queues(a->name, &hosts);
+    }
 }
 
 /* One host stands for all others on a star. The same switch as a fat tree is simulated in full. */
 static void test_one_host_stands_for_all(void **state)
 {
-    hk_tool_cluster one = star, all = star;
-    hk_tool_algo a;
-    all.hosts_per_switch = all.uplinks = 256;
-    for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
-        for (uint32_t q = 1; !strcmp(a.op, "all_reduce") && q <= 8; q *= 8) {
+    test_cluster one = star, all = star;
+    size_t i = 0;
+    all.is.hosts_per_switch = all.is.uplinks = 256;
+    HKI_EACH_ALGO (a, HKI_ALL_REDUCE) {
+        for (uint32_t q = 1; q <= 8; q *= 8) {
             if (!in_sample(i + q, 2, 1)) continue;
             one.ranks_per_host = all.ranks_per_host = q;
-            const double x = time_of(a.name, 256, &one), y = time_of(a.name, 256, &all);
+            const double x = time_of(a->name, 256, &one), y = time_of(a->name, 256, &all);
             if (!(x <= 1.01 * y && y <= 1.01 * x))
-                fail_msg("%s, %u a host: %g us by one host, %g by all", a.name, q, x, y);
+                fail_msg("%s, %u a host: %g us by one host, %g by all", a->name, q, x, y);
         }
+        i++;
+    }
 }
 
 static void test_time_is_that_of_the_formula(void **state)
 {
     const double n = 64 * MIB, P = 4096;
-    const double us = (P - 1) / P * n * 1e-3 *
-                      (2 / star.rates.link_gb_per_s + 2 / star.rates.reduce_gb_per_s);
+    const double us = (P - 1) / P * n * 1e-6 *
+                      (2 * star.is.rates.link_ps + 2 * star.is.rates.reduce_ps);
     const double simulated = time_of("circulant", 4096, &star);
     assert_true(simulated > 0.999 * us && simulated < 1.001 * us);
 }
 
 static void test_networks_slow_hosts_and_late_ranks(void **state)
 {
-    hk_tool_cluster c = star;
-    hk_tool_simulation s;
+    test_cluster c = star;
+    hki_simulation s;
     const double usual = time_of("circulant", 1024, &c);
-    c.hosts_per_switch = c.uplinks = 32;
+    c.is.hosts_per_switch = c.is.uplinks = 32;
     assert_true(time_of("circulant", 1024, &c) < 1.01 * usual);
-    c.uplinks = 8; /* most bytes leave their switch */
+    c.is.uplinks = 8; /* most bytes leave their switch */
     assert_int_equal(simulate("circulant", 1024, 64 * MIB, &c, &s), HK_OK);
     assert_true(s.us > 2 * usual && s.link.level == 1);
 
     c = star;
-    c.slow_hosts = 1;
-    c.slow_gb_per_s = c.rates.link_gb_per_s / 10;
+    c.is.slow_hosts = 1;
+    c.is.slow_ps = c.is.rates.link_ps * 10;
     assert_int_equal(simulate("circulant", 1024, 64 * MIB, &c, &s), HK_OK);
     assert_true(s.us > 5 * usual && s.link.level == 0);
 
     c = star;
-    c.late_ranks = 3;
-    c.late_us = 1e6;
+    c.is.late_ranks = 3;
+    c.is.late_us = 1e6;
     const double late = time_of("circulant", 1024, &c);
-    assert_true(late > c.late_us && late < c.late_us + 2 * usual);
+    assert_true(late > c.is.late_us && late < c.is.late_us + 2 * usual);
 }
 
 /* ---- The choice */
@@ -153,34 +164,30 @@ static bool comparable(const hki_algo *a, const hki_call *c)
 }
 
 /* With one rank per host, a call takes at least as long as the busiest rank's bytes on its link. */
-static double lower_bound_us(const hki_algo *a, const hki_call *c, const hk_tool_cluster *cluster)
+static double lower_bound_us(const hki_algo *a, const hki_call *c, const test_cluster *cluster)
 {
     const hki_cost cost = a->cost && !hki_algo_objection(a, c) ? a->cost(c) : (hki_cost){0};
     if (!cost.rounds) return 0;
-    return (double)(cost.busiest * hk_dtype_size(c->dtype)) * 1e-3 / cluster->rates.link_gb_per_s;
+    return (double)(cost.busiest * hk_dtype_size(c->dtype)) * 1e-6 * cluster->is.rates.link_ps;
 }
 
 /* Returns 0 if the algorithm cannot be simulated. */
-static double simulated_us(const hki_algo *a, const hki_call *c, const hk_tool_cluster *cluster)
+static double simulated_us(const hki_algo *a, const hki_call *c, const test_cluster *cluster)
 {
-    const hk_tool_call call = {.op = hki_op_name(c->op),
-                               .algorithm = a->name,
-                               .ranks = c->ranks,
-                               .count = c->count,
-                               .dtype = c->dtype,
-                               .redop = HK_SUM};
-    hk_tool_simulation s;
-    if (hk_tool_simulate(&call, cluster, &s, error)) return 0;
+    hki_simulation s;
+    if (simulate_call(a, *c, cluster, &s)) return 0;
     if (!(s.us >= 0.999 * lower_bound_us(a, c, cluster)))
-        fail_msg("%s by %s, %u hosts, count %zu: %g us is below the lower bound of %g us", call.op,
-                 a->name, c->ranks, c->count, s.us, lower_bound_us(a, c, cluster));
+        fail_msg("%s by %s, %u hosts, count %zu: %g us is below the lower bound of %g us",
+                 hki_op_name(c->op), a->name, c->ranks, c->count, s.us,
+                 lower_bound_us(a, c, cluster));
     return s.us;
 }
 
-static void check_choice(const hki_call *c, const hk_tool_cluster *cluster)
+static void check_choice(const hki_call *c, const test_cluster *cluster)
 {
     const hki_algo *chosen;
-    assert_int_equal(hki_choose(c, HKI_REMOTE, NULL, 0, false, &chosen, error), HK_OK);
+    char why[160];
+    assert_int_equal(hki_choose(c, HKI_REMOTE, NULL, 0, false, &chosen, why), HK_OK);
     const double time = comparable(chosen, c) ? simulated_us(chosen, c, cluster) : 0;
     const hki_algo *best = chosen;
     double least = time;
@@ -203,9 +210,8 @@ static void test_the_choice_is_among_the_fastest(void **state)
 {
     static const uint32_t hosts[] = {3, 8, 9, 64, 512};
     static uint32_t host[512];
-    hk_tool_cluster c = {.ranks_per_host = 1};
-    hk_tool_rates_usual(&c.rates);
-    c.rates.link_gb_per_s = 12.5;
+    test_cluster c = {1, {.rates = HKI_RATES_USUAL}};
+    c.is.rates.link_ps = 80;
     for (uint32_t r = 0; r < HKI_COUNT(host); r++)
         host[r] = r;
     for (size_t i = 0; i < HKI_COUNT(hosts); i++) {
@@ -228,68 +234,59 @@ static void test_the_choice_is_among_the_fastest(void **state)
 /* ---- */
 
 /* As many bytes are simulated as the plans of all ranks send. */
-static void check_bytes(const hk_tool_algo *a, uint32_t ranks_per_host)
+static void check_bytes(const hki_algo *a, hki_op op, uint32_t ranks_per_host)
 {
-    char hosts[256] = "";
-    hk_tool_cluster c = star;
-    hk_tool_simulation s;
-    hk_tool_report report;
-    hk_tool_call call = {.op = a->op,
-                         .algorithm = a->name,
-                         .ranks = 64,
-                         .count = 4096,
-                         .dtype = HK_F32,
-                         .redop = HK_SUM,
-                         .hosts = hosts};
-    for (uint32_t h = 0; h < call.ranks / ranks_per_host; h++)
-        snprintf(hosts + strlen(hosts), sizeof hosts - strlen(hosts), h ? "+%u" : "%u",
-                 ranks_per_host);
+    char why[HK_TOOL_TEXT];
+    test_cluster c = star;
+    hki_simulation s;
+    hki_check_report report;
+    hki_layout *layout = hki_simulate_layout(64, ranks_per_host, 0, 0);
+    const hki_call call =
+        {.op = op, .ranks = 64, .count = 4096, .dtype = HK_F32, .redop = HK_SUM, .layout = layout};
     c.ranks_per_host = ranks_per_host;
-    if (hk_tool_simulate(&call, &c, &s, error)) fail_msg("%s", error);
-    hk_tool_plans *plans = hk_tool_plans_build(&call, HK_TOOL_ALL_RANKS, error);
-    if (!plans) fail_msg("%s", error);
-    hk_tool_plans_check(plans, &report);
-    hk_tool_plans_free(plans);
-    if (s.bytes != (double)report.cost.total * sizeof(float))
-        fail_msg("%s by %s, %u a host: %.0f bytes are simulated, and %.0f sent", a->op, a->name,
-                 ranks_per_host, s.bytes, (double)report.cost.total * sizeof(float));
+    if (simulate_call(a, call, &c, &s)) fail_msg("%s", error);
+    hki_plans *plans = hki_plans_build(a, call, HKI_EVERY_RANK, why);
+    if (!plans) fail_msg("%s", why);
+    hki_plans_check(plans, &report);
+    hki_plans_free(plans);
+    hki_free(layout);
+    if (s.bytes != (double)report.total * sizeof(float))
+        fail_msg("%s by %s, %u a host: %.0f bytes are simulated, and %.0f sent", hki_op_name(op),
+                 a->name, ranks_per_host, s.bytes, (double)report.total * sizeof(float));
 }
 
 static void test_schedules_stand_for_all_plans(void **state)
 {
-    hk_tool_algo a;
-    hk_tool_op op;
-    for (size_t k = 0; hk_tool_op_at(k, &op); k++)
-        for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
-            if (!strcmp(a.op, op.name) && !op.has_counts) {
-                check_bytes(&a, 1);
-                check_bytes(&a, 16);
+    HKI_EACH_COLLECTIVE (op)
+        HKI_EACH_ALGO (a, op)
+            if (!hki_op_has_counts(op)) {
+                check_bytes(a, op, 1);
+                check_bytes(a, op, 16);
             }
 }
 
 static void test_what_cannot_be_simulated(void **state)
 {
-    hk_tool_cluster c = star;
-    hk_tool_simulation s;
+    test_cluster c = star;
+    hki_simulation s;
     assert_int_equal(simulate("binary_tree", 4096, MIB, &c, &s), HK_UNSUPPORTED);
     assert_non_null(strstr(error, "up to 1024 ranks can be simulated"));
     assert_int_equal(simulate("binary_tree", 1024, MIB, &c, &s), HK_OK);
     assert_int_equal(simulate("circulant", 4096, MIB + 4, &c, &s), HK_UNSUPPORTED);
     assert_int_equal(simulate("circulant", 1000, MIB + 4, &c, &s), HK_OK);
-    assert_int_equal(simulate("none", 64, MIB, &c, &s), HK_INVALID);
     c.ranks_per_host = 3;
     assert_int_equal(simulate("circulant", 64, MIB, &c, &s), HK_INVALID);
     c = star;
-    c.hosts_per_switch = c.uplinks = 2;
+    c.is.hosts_per_switch = c.is.uplinks = 2;
     assert_int_equal(simulate("ring", 1 << 20, 64 * MIB, &c, &s), HK_UNSUPPORTED);
-    c.hosts_per_switch = c.uplinks = 64;
+    c.is.hosts_per_switch = c.is.uplinks = 64;
     assert_int_equal(simulate("ring", 65536, 64 * MIB, &c, &s), HK_UNSUPPORTED);
     assert_non_null(strstr(error, "too many messages"));
 }
 
 static void test_without_memory(void **state)
 {
-    hk_tool_simulation s;
+    hki_simulation s;
     const uint64_t live = hki_alloc_live();
     hk_status status = HK_NO_MEMORY;
     for (uint64_t n = 1; status; n++) {

@@ -14,15 +14,6 @@ typedef struct scribe {
     const char *why;
 } scribe;
 
-static bool reads(const hki_action *a)
-{
-    return a->kind == HKI_ACTION_RECV || a->kind == HKI_ACTION_REDUCE;
-}
-static bool sends(const hki_action *a)
-{
-    return a->kind == HKI_ACTION_SEND || a->kind == HKI_ACTION_REPEAT;
-}
-
 /* ---- From a plan to a schedule */
 
 /* The reverse of hki_schedules_peer. */
@@ -42,7 +33,7 @@ static int by_peer(const void *a, const void *b)
 static void add(hki_schedule *to, hki_action_kind kind, uint32_t peer, float bytes)
 {
     to->actions[to->n++] = (hki_action){.kind = kind, .peer = peer, .bytes = bytes};
-    to->readings += reads(&to->actions[to->n - 1]);
+    to->readings += hki_action_reads(&to->actions[to->n - 1]);
 }
 
 static void add_step(const scribe *w, const hki_step *step, hki_schedule *to)
@@ -77,7 +68,7 @@ static void join(const hki_plan *p, const hki_step *a, const hki_step *b, hki_sc
         return;
     one->bytes += second->bytes;
     one->reduced += second->reduced; /* of messages that are sent both are 0 still */
-    s->readings -= reads(second);
+    s->readings -= hki_action_reads(second);
     s->n--;
     memmove(second, second + 1, (s->n - first) * sizeof *second);
 }
@@ -165,7 +156,7 @@ static void list_readings(const hki_schedules *s, uint32_t k, uint32_t *first, u
     uint32_t reading = s->of[k].readings;
     for (uint32_t i = s->of[k].n; i-- > 0;) {
         const hki_action *a = &s->of[k].actions[i];
-        if (!reads(a)) continue;
+        if (!hki_action_reads(a)) continue;
         uint32_t *list = &first[(size_t)k * s->ranks + a->peer];
         next[k * s->readings + --reading] = *list;
         *list = reading + 1;
@@ -178,7 +169,7 @@ static bool number_messages(const hki_schedules *s, uint32_t k, uint32_t *first,
 {
     for (uint32_t i = 0; i < s->of[k].n; i++) {
         hki_action *a = &s->of[k].actions[i];
-        if (!sends(a)) continue;
+        if (!hki_action_sends(a)) continue;
         const uint32_t peer = hki_schedules_peer(s, k, a->peer), there = peer % s->n;
         uint32_t *list = &first[(size_t)there * s->ranks + relative(s, peer, k)];
         if (!*list) return false;
@@ -202,7 +193,7 @@ static hk_status match(hki_schedules *s, const char **why)
         list_readings(s, k, first, next);
     for (uint32_t k = 0; !status && k < s->n; k++) {
         for (uint32_t i = 0; i < s->of[k].n; i++)
-            messages += sends(&s->of[k].actions[i]);
+            messages += hki_action_sends(&s->of[k].actions[i]);
         if (!number_messages(s, k, first, next)) status = HK_INVALID;
     }
     if (!status && messages != readings) status = HK_INVALID;
@@ -223,10 +214,9 @@ void hki_schedules_free(hki_schedules *s)
 }
 
 hk_status hki_schedules_write(hki_schedules *s, const hki_algo *algo, const hki_call *call,
-                              uint32_t ranks_per_host, const char **why)
+                              const char **why)
 {
-    const uint32_t P = call->ranks, rules[][2] = {{1, 0}, {1, 1}, {ranks_per_host, 0}, {P, 0}};
-    HKI_ASSERT(call->layout && call->layout->hosts * ranks_per_host == P);
+    const uint32_t P = call->ranks, rules[][2] = {{1, 0}, {1, 1}, {call->layout->most, 0}, {P, 0}};
     scribe w = {.s = s, .algo = algo, .call = *call, .why = "out of memory for schedules"};
     hk_status status = HK_OK;
     bool fits = false;

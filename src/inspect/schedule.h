@@ -35,6 +35,15 @@ typedef struct hki_action {
     };
 } hki_action;
 
+static inline bool hki_action_reads(const hki_action *a)
+{
+    return a->kind == HKI_ACTION_RECV || a->kind == HKI_ACTION_REDUCE;
+}
+static inline bool hki_action_sends(const hki_action *a)
+{
+    return a->kind == HKI_ACTION_SEND || a->kind == HKI_ACTION_REPEAT;
+}
+
 typedef struct hki_schedule {
     hki_action *actions;
     uint32_t n, readings;
@@ -52,10 +61,10 @@ typedef struct hki_schedules {
 } hki_schedules;
 
 /* Writes the schedules of a call, whose `rank` does not matter. Its layout has hosts of
- * ranks_per_host consecutive ranks. If the status is not HK_OK, *why is a static text and there is
+ * equally many consecutive ranks. If the status is not HK_OK, *why is a static text and there is
  * nothing to free. HK_UNSUPPORTED: the schedules would be too many or too long. */
 hk_status hki_schedules_write(hki_schedules *, const hki_algo *, const hki_call *,
-                              uint32_t ranks_per_host, const char **why);
+                              const char **why);
 void hki_schedules_free(hki_schedules *);
 
 /* The peer of an action of `rank`. */

@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/simulate.h"
 
-#include "inspect/fabric.h"
+#include "inspect/schedule.h"
 #include "plan/pipeline.h"
-#include "tune/predict.h"
+#include "tune/window.h"
 
 #include <float.h>
 
-enum {
-    LAST = 16384 /* bytes of a message between hosts that are read once it is there */
-};
+enum { MOST_MESSAGES = 1 << 27 /* one by one: about a minute */ };
 
 /* One of the chunks that a rank has under way. It is in the heap, or it waits for a message, or it
  * was the last one. */
@@ -32,8 +30,7 @@ typedef struct resource {
 
 typedef struct simulation {
     const hki_schedules *s;
-    const hk_tool_cluster *c;
-    const hk_tool_uplinks *uplinks;
+    const hki_cluster *c;
     const hki_layout *layout;
     hki_fabric fabric;
     uint32_t ranks; /* that are simulated */
@@ -96,11 +93,7 @@ static bool chosen(uint32_t i, uint32_t some, uint32_t all)
     return ((uint64_t)i + 1) * some / all != (uint64_t)i * some / all;
 }
 
-/* At a rate of 0 nothing takes time. */
-static double time_at(double gb_per_s, double bytes)
-{
-    return gb_per_s > 0 ? bytes / (1e3 * gb_per_s) : 0;
-}
+static double time_at(uint32_t byte_ps, double bytes) { return bytes * byte_ps * 1e-6; }
 
 static bool slow(const simulation *m, uint32_t link)
 {
@@ -110,9 +103,9 @@ static bool slow(const simulation *m, uint32_t link)
 
 /* On one switch, where no host is slow and no rank late, all hosts do the same at the same time. So
  * one of them is enough: what it sends to others is what it gets from others. */
-static bool hosts_alike(const hki_schedules *s, const hk_tool_cluster *c)
+static bool hosts_alike(const hki_schedules *s, const hki_layout *l, const hki_cluster *c)
 {
-    return s->n <= c->ranks_per_host && !c->hosts_per_switch && !c->slow_hosts && !c->late_ranks;
+    return s->n <= l->most && !l->sites && !c->hosts_per_switch && !c->slow_hosts && !c->late_ranks;
 }
 
 /* ---- Messages */
@@ -143,35 +136,35 @@ static double transfer(simulation *m, uint32_t from, uint32_t to, double t, doub
 {
     uint32_t link[HKI_FABRIC_PATH];
     const uint32_t n = hki_fabric_path(&m->fabric, from, to, link);
-    const double usual = time_at(m->c->rates.link_gb_per_s, bytes);
+    const double usual = time_at(m->c->rates.link_ps, bytes);
     double there = t;
     for (uint32_t i = 0; i < n; i++) {
-        const double takes = slow(m, link[i]) ? time_at(m->c->slow_gb_per_s, bytes) : usual;
+        const double takes = slow(m, link[i]) ? time_at(m->c->slow_ps, bytes) : usual;
         t = use(&m->links[link[i]], t, takes);
         if (t + takes > there) there = t + takes;
     }
     const hki_layout *sites = m->layout->sites;
-    if (!sites || !hki_layout_separates(sites, from, to)) return there + m->c->rates.far.latency_us;
+    const double latency_us = m->c->rates.far.latency_ns * 1e-3;
+    if (!sites || !hki_layout_separates(sites, from, to)) return there + latency_us;
     /* A queue at an uplink must not reserve the receiver's link, so the uplinks come last. */
-    const double takes = time_at(m->uplinks->gb_per_s, bytes);
+    const double takes = time_at(m->c->rates.uplink.byte_ps, bytes);
     for (uint32_t end = 0; end < 2; end++) {
         resource *uplink = &m->links[m->fabric.links + 2 * sites->host[end ? to : from] + end];
         const double passed = use(uplink, t, takes) + takes;
         if (passed > there) there = passed;
     }
-    return there + m->uplinks->latency_us;
+    return there + latency_us + m->c->rates.uplink.latency_ns * 1e-3;
 }
 
 /* Returns when a message within a host has passed the links of the groups at both ends. */
 static double cross_groups(simulation *m, uint32_t from, uint32_t to, double t, double bytes)
 {
-    static const hki_interconnect usual[HKI_LEVELS] = HKI_INTERCONNECTS_USUAL;
     double passed = t, latency_us = 0;
     for (hki_level i = 0; i < HKI_LEVELS; i++) {
         const hki_layout *l = m->layout->level[i];
         if (!hki_layout_separates(l, from, to)) continue;
-        const double takes = bytes * usual[i].byte_ps / 1e6;
-        latency_us += usual[i].latency_ns / 1e3;
+        const double takes = time_at(m->c->rates.level[i].byte_ps, bytes);
+        latency_us += m->c->rates.level[i].latency_ns * 1e-3;
         for (uint32_t end = 0; hki_layout_has_level(m->layout, i) && end < 2; end++) {
             const double begins = use(&m->group_links[l->host[end ? to : from]][i][end], t, takes);
             if (begins + takes > passed) passed = begins + takes;
@@ -185,24 +178,24 @@ static float *arrival(const simulation *m, uint32_t rank, uint32_t chunk, uint32
     return &m->arrival[((size_t)rank * m->chunks + chunk) * m->s->readings + reading];
 }
 
-/* Returns when the CPU has done its part. The costs are those of tune/predict.c: a message begins
- * to leave while it is still copied, and ranks of this host read the same copy. */
+/* Returns when the CPU has done its part. A message begins to leave while it is still copied, and
+ * ranks of this host read the same copy. */
 static double send(simulation *m, uint32_t who, const hki_action *a, double t)
 {
-    const uint32_t rank = who / m->depth, q = m->c->ranks_per_host,
+    const uint32_t rank = who / m->depth, q = m->layout->most,
                    peer = hki_schedules_peer(m->s, rank, a->peer), reader = peer % m->ranks;
     const bool far = peer / q != rank / q;
-    const hk_tool_path *path = far ? &m->c->rates.far : &m->c->rates.near;
-    const double bytes = a->bytes / (double)m->chunks, copying = time_at(path->gb_per_s, bytes);
+    const hki_path *path = far ? &m->c->rates.far : &m->c->rates.near;
+    const double bytes = a->bytes / (double)m->chunks, copying = time_at(path->copy_ps, bytes);
     runner *me = &m->runners[who], *other = &m->runners[reader * m->depth + who % m->depth];
     if (a->kind == HKI_ACTION_SEND) me->wrote = false;
     if (far || !me->wrote) {
-        const double takes = path->message_us + copying;
+        const double takes = (double)hki_send_ps(path, (uint64_t)bytes) * 1e-6;
         t = use(&m->cpus[rank], t, takes) + takes;
     }
     me->wrote = me->wrote || !far;
     const double there = far ? transfer(m, rank / q, reader / q, t - copying, bytes)
-                             : cross_groups(m, rank, peer, t, bytes) + path->latency_us;
+                             : cross_groups(m, rank, peer, t, bytes) + path->latency_ns * 1e-3;
     *arrival(m, reader, me->chunk, a->reading) = there > 0 ? (float)there : FLT_MIN;
     if (other->waits && other->chunk == me->chunk && other->reading == a->reading) {
         other->waits = false;
@@ -211,18 +204,17 @@ static double send(simulation *m, uint32_t who, const hki_action *a, double t)
     return t;
 }
 
-/* CPU time of an action that sends nothing. Most of a message between hosts was read as it came. */
+/* CPU time of an action that sends nothing. */
 static double work(const simulation *m, uint32_t rank, const hki_action *a)
 {
-    const hk_tool_rates *v = &m->c->rates;
-    const uint32_t q = m->c->ranks_per_host;
+    const hki_rates *v = &m->c->rates;
+    const uint32_t q = m->layout->most;
     const double bytes = a->bytes / (double)m->chunks,
-                 reducing = time_at(v->reduce_gb_per_s, a->reduced / (double)m->chunks);
-    if (a->kind == HKI_ACTION_WORK) return time_at(v->near.gb_per_s, bytes) + reducing;
-    if (hki_schedules_peer(m->s, rank, a->peer) / q != rank / q)
-        return v->far.message_us + time_at(v->far.gb_per_s, bytes < LAST ? bytes : LAST) + reducing;
-    const bool in_place = a->kind == HKI_ACTION_REDUCE;
-    return v->near.message_us + (in_place ? 0 : time_at(v->near.gb_per_s, bytes)) + reducing;
+                 reducing = time_at(v->reduce_ps, a->reduced / (double)m->chunks);
+    if (a->kind == HKI_ACTION_WORK) return time_at(v->near.copy_ps, bytes) + reducing;
+    const bool far = hki_schedules_peer(m->s, rank, a->peer) / q != rank / q;
+    return (double)hki_read_ps(v, far, a->kind == HKI_ACTION_REDUCE, (uint64_t)bytes) * 1e-6 +
+           reducing;
 }
 
 /* ---- Ranks */
@@ -244,7 +236,7 @@ static void run(simulation *m, uint32_t who, double t)
     runner *me = &m->runners[who];
     while (me->action < s->n || next_chunk(m, me, t)) {
         const hki_action *a = &s->actions[me->action];
-        const bool reads = a->kind == HKI_ACTION_RECV || a->kind == HKI_ACTION_REDUCE;
+        const bool reads = hki_action_reads(a);
         const double there = reads ? *arrival(m, rank, me->chunk, me->reading) : t;
         if (there == 0 && reads) {
             me->waits = true;
@@ -257,7 +249,7 @@ static void run(simulation *m, uint32_t who, double t)
             push(m, t, who);
             return;
         }
-        if (a->kind == HKI_ACTION_SEND || a->kind == HKI_ACTION_REPEAT) {
+        if (hki_action_sends(a)) {
             t = send(m, who, a, t);
         } else {
             const double takes = work(m, rank, a);
@@ -275,25 +267,35 @@ static uint32_t count_links(const simulation *m)
     return m->fabric.links + (m->layout->sites ? 2 * m->layout->sites->hosts : 0);
 }
 
-static void report(const simulation *m, hk_tool_simulation *result)
+/* Without sites, hosts whose ranks have the same schedules have the same traffic. */
+static void count_bytes(const hki_schedules *s, const hki_layout *l, hki_simulation *result)
+{
+    const uint32_t ranks = l->sites ? s->ranks : (uint32_t)hki_max(s->n, l->most),
+                   copies = s->ranks / ranks;
+    for (uint32_t r = 0; r < ranks; r++)
+        for (uint32_t i = 0; i < s->of[r % s->n].n; i++) {
+            const hki_action *a = &s->of[r % s->n].actions[i];
+            if (!hki_action_sends(a)) continue;
+            const double bytes = (double)a->bytes * copies;
+            result->bytes += bytes;
+            hki_traffic_add(&result->traffic, l, r, hki_schedules_peer(s, r, a->peer), bytes);
+        }
+}
+
+static void report(const simulation *m, hki_simulation *result)
 {
     uint32_t link = 0;
-    *result = (hk_tool_simulation){.us = m->end, .chunks = m->chunks, .plans = m->s->n};
+    *result = (hki_simulation){.us = m->end};
     for (uint32_t i = 0; i < count_links(m); i++)
         if (m->links[i].busy > m->links[link].busy) link = i;
     const uint32_t uplink = link - m->fabric.links;
     result->link = link < m->fabric.links
                        ? hki_fabric_link(&m->fabric, link)
-                       : (hk_tool_link){HK_TOOL_SITE_LEVEL, uplink / 2, 0, uplink % 2 != 0};
+                       : (hki_fabric_place){HKI_SITE_LEVEL, uplink / 2, 0, uplink % 2 != 0};
     result->link_us = m->links[link].busy;
     for (uint32_t r = 0; r < m->ranks; r++)
         if (m->cpus[r].busy > result->rank_us) result->rank_us = m->cpus[r].busy;
-    for (uint32_t k = 0; k < m->s->n; k++)
-        for (uint32_t i = 0; i < m->s->of[k].n; i++) {
-            const hki_action *a = &m->s->of[k].actions[i];
-            const bool sends = a->kind == HKI_ACTION_SEND || a->kind == HKI_ACTION_REPEAT;
-            result->bytes += sends ? (double)a->bytes * (m->s->ranks / m->s->n) : 0;
-        }
+    count_bytes(m->s, m->layout, result);
 }
 
 static hk_status simulate(simulation *m, const char **why)
@@ -323,22 +325,23 @@ static size_t chunk_bytes(const hki_schedules *s, size_t slot_bytes)
     return hki_max(lines, 1) * HKI_LINE;
 }
 
-hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const hk_tool_cluster *c,
-                       const hk_tool_uplinks *uplinks, hk_tool_simulation *result, const char **why)
+static hk_status simulate_schedules(const hki_schedules *s, const hki_layout *layout,
+                                    const hki_cluster *c, size_t slot_bytes, hki_simulation *result,
+                                    const char **why)
 {
-    simulation m = {.s = s, .c = c, .uplinks = uplinks, .layout = layout};
-    m.ranks = hosts_alike(s, c) && !layout->sites ? c->ranks_per_host : s->ranks;
-    const size_t chunk = chunk_bytes(s, c->slot_bytes);
+    simulation m = {.s = s, .c = c, .layout = layout};
+    m.ranks = hosts_alike(s, layout, c) ? layout->most : s->ranks;
+    const size_t chunk = chunk_bytes(s, slot_bytes);
     m.chunks = (uint32_t)hki_max((s->block + chunk - 1) / chunk, 1);
     m.depth = (uint32_t)hki_min(m.chunks,
                                 hki_pipeline_of(layout, s->stages, s->blocks * chunk).depth);
     const uint64_t readings = (uint64_t)m.ranks * s->readings * m.chunks;
-    if (readings > HKI_SIMULATE_MOST || (uint64_t)m.ranks * m.depth > RUNNERS + 1) {
+    if (readings > MOST_MESSAGES || (uint64_t)m.ranks * m.depth > RUNNERS + 1) {
         *why = "too many messages to simulate one by one. If all hosts do the same, one is enough: "
                "on a star, with no sites, no slow host and no late rank";
         return HK_UNSUPPORTED;
     }
-    hki_fabric_init(&m.fabric, m.ranks / c->ranks_per_host, c);
+    hki_fabric_init(&m.fabric, m.ranks / layout->most, c->hosts_per_switch, c->uplinks);
     m.runners = hki_alloc((size_t)m.ranks * m.depth * sizeof *m.runners);
     m.arrival = hki_alloc((readings + 1) * sizeof *m.arrival);
     m.cpus = hki_alloc(m.ranks * sizeof *m.cpus);
@@ -353,5 +356,46 @@ hk_status hki_simulate(const hki_schedules *s, const hki_layout *layout, const h
     hki_free(m.links);
     hki_free(m.group_links);
     hki_free(m.heap);
+    return status;
+}
+
+hki_layout *hki_simulate_layout(uint32_t ranks, uint32_t per_host, uint32_t per_numa,
+                                uint32_t per_l3)
+{
+    uint32_t *host = hki_alloc(2 * (size_t)ranks * sizeof *host);
+    for (uint32_t r = 0; host && r < ranks; r++)
+        host[r] = r / per_host;
+    hki_layout *l = host ? hki_layout_new(ranks, host) : NULL;
+    if (l) {
+        uint32_t *node = host, *l3 = host + ranks;
+        hki_layout_group_ids(l, per_numa, node);
+        hki_layout_group_ids(l, per_l3, l3);
+        hki_layout_set_locality(l, node, l3);
+    }
+    hki_free(host);
+    return l;
+}
+
+hk_status hki_simulate(const hki_algo *algo, hki_call c, const hki_cluster *k,
+                       hki_simulation *result, const char **why)
+{
+    const hki_layout *l = c.layout;
+    *why = hki_plans_prepare(algo, &c);
+    if (!l->equal) *why = "each host has equally many ranks";
+    if (k->slow_hosts > l->hosts || k->late_ranks > c.ranks)
+        *why = "more are slow or late than there are";
+    if (*why) return HK_INVALID;
+    const hki_where where = hki_where_of(l->hosts > 1, false);
+    size_t slot = k->slot_bytes ? k->slot_bytes : hki_usual_slot_bytes(where);
+    c.slots = HK_TOOL_USUAL_SLOTS;
+    c.slots = hki_window_slots(algo, &c, where, slot);
+    slot = hki_window_slot_bytes(c.slots, HK_TOOL_USUAL_SLOTS,
+                                 hki_max(slot, (size_t)c.ranks * HKI_LINE));
+    if (!k->slot_bytes)
+        slot = hki_message_bytes(&c, l->hosts > 1 ? hki_link_mb_per_s(&k->rates) : 0, slot);
+    hki_schedules s;
+    hk_status status = hki_schedules_write(&s, algo, &c, why);
+    if (!status) status = simulate_schedules(&s, l, k, slot, result, why);
+    hki_schedules_free(&s);
     return status;
 }

@@ -2,24 +2,21 @@
  * Pins the numbers that files and binaries of released versions contain. Never change an expected
  * value here. tests/compat checks files that the releases wrote. */
 #include "diag/trace_form.h"
-#include "diag/trace_form.h"
+#include "inspect/plans.h"
 #include "test.h"
-
-#include <hocket/unstable/plan.h>
 
 /* Returns the name of the operation that a trace file stores as `number`. */
 static const char *stored_operation(uint8_t number, const char *algorithm)
 {
     uint8_t file[HKI_TRACE_HEAD + HKI_TRACE_EVENT] = {0};
     hk_tool_event event = {.kind = HK_EVENT_OPERATION};
-    hk_tool_op op;
     snprintf(event.name, sizeof event.name, "%s", algorithm);
     hki_trace_pack_event(&event, file + HKI_TRACE_HEAD);
     file[HKI_TRACE_HEAD + 1] = number;
     hki_trace_seal(file + HKI_TRACE_HEAD);
     assert_true(hki_trace_event(file, sizeof file, 0, &event));
-    assert_true(hk_tool_op_at(event.op, &op));
-    return op.name;
+    assert_true(event.op < HKI_OPS);
+    return hki_op_name(event.op);
 }
 
 static void trace_numbers_are_frozen(void **state)
@@ -73,7 +70,7 @@ static const char *plan_error(const char *rest)
     static char error[HK_TOOL_TEXT];
     char text[256];
     snprintf(text, sizeof text, "plan all_reduce mine, rank 0 of 1, 4 f32 avg%s", rest);
-    hk_tool_plans_free(hk_tool_plans_read(text, strlen(text), error));
+    hki_plans_free(hki_plans_read(text, strlen(text), error));
     return error;
 }
 

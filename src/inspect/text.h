@@ -27,6 +27,9 @@ enum {
     HKI_TEXT_ERROR = 160
 };
 #define HKI_TEXT_ELEMS (UINT64_C(1) << 40)
+/* The line that states the format version of a plan file. A file without it has version 1. */
+#define HKI_TEXT_FORMAT_LINE "# hocket plan format "
+#define HKI_TEXT_FORMAT 1
 
 /* Returns the length of the whole text; what fits is written, and ended with 0 if cap > 0 (as
  * snprintf). */

@@ -8,8 +8,6 @@ enum {
     CHUNKS = 8,           /* so many are played; later ones take as long as the last of these */
     PIPELINED_CHUNKS = 64 /* the same on high-latency links */
 };
-/* Of a larger message the receiver takes the rest while it still arrives. */
-#define TAKEN_LAST 16384
 
 /* A step of a chunk that can begin, named by chunk * nodes + node; or a message that comes to a
  * host, named by steps + chunk * nmsgs + message; or one that comes to an uplink, named likewise
@@ -209,13 +207,8 @@ static uint64_t work(const play *p, uint32_t node, uint64_t bytes)
     for (uint32_t k = g->read_at[node]; k < g->read_at[node + 1]; k++) {
         const uint32_t peer = g->rank_of[g->msgs[g->reads[k]].from];
         const bool far = host_of(p, peer) != here;
-        const uint64_t wire = wire_bytes(call, peer, bytes);
-        const hki_path *path = far ? &v->far : &v->near;
-        /* A reduction reads what is near where it lies. */
-        const uint64_t copied = far                          ? hki_min(wire, TAKEN_LAST)
-                                : s->kind == HKI_STEP_REDUCE ? 0
-                                                             : bytes;
-        ps += path->message_ns * UINT64_C(1000) + copied * path->copy_ps;
+        ps += hki_read_ps(v, far, s->kind == HKI_STEP_REDUCE,
+                          far ? wire_bytes(call, peer, bytes) : bytes);
         if (far && hki_call_encodes(call, peer)) ps += code_ps;
     }
     if (s->kind == HKI_STEP_REDUCE) ps += bytes * s->nsrc * v->reduce_ps;
@@ -224,10 +217,8 @@ static uint64_t work(const play *p, uint32_t node, uint64_t bytes)
     if (hki_step_encodes(g->plans[g->rank_of[node]], s)) ps += code_ps;
     for (uint32_t m = g->sent_at[node]; m < g->sent_at[node + 1]; m++) {
         const bool far = host_of(p, g->msgs[m].dst) != here;
-        const uint64_t wire = wire_bytes(call, g->msgs[m].dst, bytes);
-        const hki_path *path = far ? &v->far : &v->near;
-        if (far || !wrote)
-            ps += path->message_ns * UINT64_C(1000) + (far ? wire : bytes) * path->copy_ps;
+        if (far) ps += hki_send_ps(&v->far, wire_bytes(call, g->msgs[m].dst, bytes));
+        if (!far && !wrote) ps += hki_send_ps(&v->near, bytes);
         wrote = wrote || !far;
     }
     return ps;

@@ -53,6 +53,26 @@ static inline hki_rates hki_rates_of(const hki_layout *l)
     return rates;
 }
 
+/* 0: no limit. */
+static inline uint32_t hki_link_mb_per_s(const hki_rates *v)
+{
+    return v->link_ps ? 1000000 / v->link_ps : 0;
+}
+
+/* CPU time to send a message, in picoseconds. */
+static inline uint64_t hki_send_ps(const hki_path *path, uint64_t bytes)
+{
+    return path->message_ns * UINT64_C(1000) + bytes * path->copy_ps;
+}
+
+/* And to read one. A reduction reads what is near where it lies. */
+static inline uint64_t hki_read_ps(const hki_rates *v, bool far, bool reduces, uint64_t bytes)
+{
+    enum { TAKEN_LAST = 16384 }; /* the receiver takes the rest while the message still arrives */
+    if (far) return hki_send_ps(&v->far, hki_min(bytes, TAKEN_LAST));
+    return hki_send_ps(&v->near, reduces ? 0 : bytes);
+}
+
 /* What is busy for the longest time. */
 typedef enum hki_limit {
     HKI_LIMIT_CPU,

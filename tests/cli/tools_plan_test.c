@@ -3,104 +3,92 @@
  * Plans as tools see them, and `hocket plan` as a shell sees it: what it proves, what it finds in
  * plans broken by hand, exit codes. */
 #include "files.h"
+#include "inspect/holds.h"
+#include "inspect/plans.h"
 #include "test.h"
-
-#include <hocket/unstable/plan.h>
 
 static char error[HK_TOOL_TEXT];
 static char text[1 << 18], broken[1 << 18];
 
-static hk_tool_call ring_of_4(void)
+static hki_plans *ring_of_4(uint32_t rank)
 {
-    return (hk_tool_call){.op = "all_reduce",
-                          .algorithm = "ring",
-                          .ranks = 4,
-                          .count = 1000,
-                          .dtype = HK_F32,
-                          .redop = HK_AVG};
+    const hki_call c = {.op = HKI_ALL_REDUCE,
+                        .ranks = 4,
+                        .count = 1000,
+                        .dtype = HK_F32,
+                        .redop = HK_AVG};
+    hki_plans *p = hki_plans_build(hki_algo_find(c.op, "ring"), c, rank, error);
+    if (!p) fail_msg("%s", error);
+    return p;
+}
+
+static void check_through_text(const hki_algo *a, hki_op op)
+{
+    hki_check_report built, read;
+    const hki_call c = {.op = op, .ranks = 5, .count = 400, .dtype = HK_F32, .redop = HK_SUM};
+    assert_non_null(a->summary);
+    hki_plans *p = hki_plans_build(a, c, HKI_EVERY_RANK, error);
+    if (!p) fail_msg("%s", error);
+    size_t len = 0;
+    for (uint32_t r = 0; r < 5; r++)
+        len += hki_plan_print_chunks(p->at[4 - r], 64, 2, text + len, sizeof text - len);
+    assert_true(len < sizeof text);
+    hki_plans *q = hki_plans_read(text, len, error);
+    if (!q) fail_msg("%s", error);
+    if (hki_plans_check(p, &built)) fail_msg("%s by %s: %s", hki_op_name(op), a->name, built.text);
+    if (hki_plans_check(q, &read)) fail_msg("%s by %s: %s", hki_op_name(op), a->name, read.text);
+    assert_true(built.rounds == read.rounds && built.messages == read.messages &&
+                built.busiest == read.busiest && built.total == read.total &&
+                built.remote_rounds == read.remote_rounds && built.remote == read.remote);
+    for (hki_property k = HKI_CHECK_FORM; k <= HKI_CHECK_BARRIER; k++)
+        assert_int_equal(hki_property_applies(k, &p->plans->call),
+                         hki_property_applies(k, &q->plans->call));
+    hki_plans_free(p);
+    hki_plans_free(q);
 }
 
 /* Every algorithm: text of all ranks reads back as plans that are proven and cost the same. */
 static void test_every_algorithm_through_text(void **state)
 {
-    hk_tool_algo a;
-    hk_tool_report built, read;
-    for (size_t i = 0; hk_tool_algo_at(i, &a); i++) {
-        assert_true(a.summary && a.span);
-        hk_tool_call c = {.op = a.op,
-                          .algorithm = a.name,
-                          .ranks = 5,
-                          .root = 0,
-                          .count = 400,
-                          .dtype = HK_F32,
-                          .redop = HK_SUM};
-        hk_tool_plans *p = hk_tool_plans_build(&c, HK_TOOL_ALL_RANKS, error), *q;
-        if (!p) fail_msg("%s", error);
-        size_t len = 0;
-        for (uint32_t r = 0; r < 5; r++)
-            len += hk_tool_plans_print(p, 4 - r, 64, 2, text + len, sizeof text - len);
-        assert_true(len < sizeof text);
-        q = hk_tool_plans_read(text, len, error);
-        if (!q) fail_msg("%s", error);
-        hk_tool_plans_check(p, &built);
-        hk_tool_plans_check(q, &read);
-        if (built.status || read.status)
-            fail_msg("%s by %s: %s", a.op, a.name, built.status ? built.finding : read.finding);
-        assert_memory_equal(&built.cost, &read.cost, sizeof built.cost);
-        assert_true(built.proven && built.proven == read.proven);
-        hk_tool_plans_free(p);
-        hk_tool_plans_free(q);
-    }
+    HKI_EACH_COLLECTIVE (op)
+        HKI_EACH_ALGO (a, op)
+            check_through_text(a, op);
 }
 
 static void test_refusals(void **state)
 {
-    hk_tool_call c = ring_of_4();
-    c.algorithm = "rong";
-    assert_null(hk_tool_plans_build(&c, HK_TOOL_ALL_RANKS, error));
-    assert_string_equal(error, "all_reduce by rong: no such algorithm for this operation");
-    c.op = "all_redux";
-    assert_null(hk_tool_plans_build(&c, HK_TOOL_ALL_RANKS, error));
-    assert_string_equal(error, "all_redux by rong: no such operation");
-    hk_tool_algo any;
-    assert_true(hk_tool_algo_at(0, &any));
-    c.op = any.op;
-    c.algorithm = any.name;
-    c.redop = HK_SUM;
-    assert_null(hk_tool_plans_build(&c, 4, error));
-    assert_string_equal(error, "no rank 4 of 4");
+    const hki_call c = {.op = HKI_BROADCAST, .ranks = 4, .root = 4, .dtype = HK_F32};
+    assert_null(hki_plans_build(hki_algo_find(c.op, "direct"), c, HKI_EVERY_RANK, error));
+    assert_string_equal(error, "broadcast by direct: no such root");
     static const char one[] = "plan barrier x, rank 0 of 2\n",
                       twice[] = "plan barrier x, rank 0 of 2\nplan barrier x, rank 0 of 2\n",
                       other[] =
                           "plan barrier x, rank 0 of 2\nplan broadcast x, rank 1 of 2, 4 f32\n";
-    assert_null(hk_tool_plans_read(one, strlen(one), error));
+    assert_null(hki_plans_read(one, strlen(one), error));
     assert_string_equal(error, "no plan of rank 1");
-    assert_null(hk_tool_plans_read(twice, strlen(twice), error));
+    assert_null(hki_plans_read(twice, strlen(twice), error));
     assert_string_equal(error, "two plans of rank 0");
-    assert_null(hk_tool_plans_read(other, strlen(other), error));
+    assert_null(hki_plans_read(other, strlen(other), error));
     assert_string_equal(error, "the plans of ranks 0 and 1 are of different calls");
 }
 
 static void test_who_holds_what(void **state)
 {
     uint64_t sets[16];
-    hk_tool_call c = ring_of_4();
-    uint32_t steps, blocks;
-    hk_tool_plans *p = hk_tool_plans_build(&c, HK_TOOL_ALL_RANKS, error);
-    if (!p) fail_msg("%s", error);
-    hk_tool_plans_shape(p, &c, &steps, &blocks);
+    hki_plans *p = ring_of_4(HKI_EVERY_RANK);
+    const uint32_t steps = hki_plans_steps(p), blocks = p->plans->blocks[HKI_OUT].n;
     assert_int_equal(blocks, 4);
-    assert_int_equal(hk_tool_plans_hold(p, 0, sets), HK_OK);
+    assert_int_equal(hki_plan_holds(p->at, 4, 0, sets), HK_OK);
     for (int i = 0; i < 16; i++)
         assert_int_equal(sets[i], 0);
     /* One reduction of rank 0's block 3 at rank 1. */
-    assert_int_equal(hk_tool_plans_hold(p, 2, sets), HK_OK);
+    assert_int_equal(hki_plan_holds(p->at, 4, 2, sets), HK_OK);
     assert_int_equal(sets[1 * 4 + 3], 3);
     assert_int_equal(sets[1 * 4 + 2], 0);
-    assert_int_equal(hk_tool_plans_hold(p, steps, sets), HK_OK);
+    assert_int_equal(hki_plan_holds(p->at, 4, steps, sets), HK_OK);
     for (int i = 0; i < 16; i++)
         assert_int_equal(sets[i], 15);
-    hk_tool_plans_free(p);
+    hki_plans_free(p);
 }
 
 /* ---- The command */
@@ -122,10 +110,7 @@ static void expect(int code, const char *args, const char *part)
 
 static void test_command(void **state)
 {
-    hk_tool_call c = ring_of_4();
-    hk_tool_plans *p = hk_tool_plans_build(&c, 0, error);
-    if (!p) fail_msg("%s", error);
-    hk_tool_plans_free(p);
+    hki_plans_free(ring_of_4(0));
     expect(0, "plan all_reduce ring --ranks 4 --rank 1",
            "  1  out[3] = reduce(from 0, in[3]), send -> 2\n");
     expect(0, "plan all_reduce ring --ranks 5 --count 7 --in-place --check",
@@ -142,13 +127,16 @@ static void test_command(void **state)
     expect(0, "plan all_reduce --compare --ranks 8,64 --bytes 64K",
            "all_reduce, 64 ranks, 16384 f32 a vector\n");
     expect(0, "show all_reduce ring --ranks 4 --lang zh", "<html lang=\"zh\">");
-    expect(2, "show all_reduce rong", "rong");
+    expect(2, "show all_reduce rong", "all_reduce by rong: no such algorithm for this operation");
     expect(2, "show barrier", "nothing to show");
     expect(2, "plan all_redux ring", "choose one of all_reduce, all_gather,");
     expect(2, "plan all_reduce rong", "ring");
     expect(2, "plan all_reduce", "algorithm is missing: choose one of");
     expect(2, "plan all_reduce ring --rank 4 --ranks 4", "no rank 4 of 4");
     expect(2, "plan all_reduce ring --ranks 4,8", "for --compare");
+    expect(2, "sim all_reduce none", "algorithm none: choose one of");
+    expect(2, "plan all_reduce --compare --ranks 8,16 --ranks-per-host 2 --sites 2+2",
+           "--sites 2+2");
     expect(2, "plan all_reduce ring --frobnicate", "frobnicate");
     expect(2, "plan /nowhere/plans.txt --check", "/nowhere/plans.txt");
     expect(2, "plan all_reduce ring --ranks 65 --show 1", "64 ranks");
@@ -174,10 +162,7 @@ static void break_ring(uint32_t rank, const char *from, const char *to, const ch
 
 static void test_plans_broken_by_hand(void **state)
 {
-    hk_tool_call c = ring_of_4();
-    hk_tool_plans *p = hk_tool_plans_build(&c, 0, error);
-    if (!p) fail_msg("%s", error);
-    hk_tool_plans_free(p);
+    hki_plans_free(ring_of_4(0));
     break_ring(1, "  0  send in[0] -> 2\n", "", "messages: rank 2 step 6");
     break_ring(2, "  6  out[3] = from 1\n", "", "messages: rank 1 step 5");
     break_ring(0, "in[3] -> 1", "in[3] -> 2", "messages: rank 1 step 6");

@@ -2,12 +2,12 @@
  *
  * Ranks as processes: what the others say of a rank that leaves, never comes or comes wrongly;
  * fork; exit without destroy. */
+#include "inspect/choice.h"
 #include "collectives.h"
 #include "os/os.h"
 #include "processes.h"
 
 #include <errno.h>
-#include <hocket/unstable/plan.h>
 #include <sched.h>
 #include <sys/mman.h>
 #include <sys/socket.h>
@@ -584,7 +584,7 @@ static bool by_hosts(hk_comm *comm)
     enum { N = 5000, MOST = 7 };
     static int32_t x[MOST * N], y[MOST * N];
     const int rank = hk_comm_rank(comm), ranks = hk_comm_ranks(comm);
-    const char *name = hk_tool_algorithm(comm, "all_reduce", 20 * N, HK_I32, HK_SUM, NULL);
+    const char *name = hki_choice_of(comm, HKI_ALL_REDUCE, 20 * N, HK_I32, HK_SUM, NULL).algo->name;
     if (!strncmp(name, "hierarchical", 12) != (ranks > 2) || !reduces_by_hosts(comm)) return false;
     if (ranks % 2 == 0 && !halves_give_its_bits(comm)) return false;
     for (int n = 1; n <= N; n *= 17) {

@@ -8,136 +8,130 @@
 #include <stdlib.h>
 #include <string.h>
 
-uint32_t plan_hosts(struct argp_state *state, const char *text)
+plan_shared plan_given = {.call = {.dtype = HK_F32, .redop = HK_SUM}, .rates = HKI_RATES_USUAL};
+
+void plan_parse(tool_syntax *syntax, int argc, char **argv, unsigned flags)
 {
-    char error[HK_TOOL_TEXT];
-    const uint32_t ranks = hk_tool_hosts(text, NULL, 0, error);
-    if (!ranks) argp_error(state, "--hosts %s: %s", text, error);
-    return ranks;
+    hki_rates *v = &plan_given.rates;
+    tool_parse_syntax(syntax, argc, argv, flags);
+    const double uplink_gb_per_s = (double)plan_given.uplink_bytes_per_s / 1e9;
+    v->uplink.byte_ps = uplink_gb_per_s > 0 ? tool_byte_ps(uplink_gb_per_s) : v->link_ps;
+    v->uplink.latency_ns = tool_ns(plan_given.site_round_trip_us / 2 - v->far.latency_ns / 1e3);
+    v->code_ps = 0; /* the commands predict no time for codecs */
 }
 
-bool plan_uniform_hosts(uint32_t ranks, uint32_t per_host, bool round_robin,
-                        char text[PLAN_HOSTS_TEXT])
+void plan_print_uplinks(void)
 {
-    text[0] = 0;
-    if (!ranks || ranks > PLAN_HOSTS_TEXT / 5 || !per_host || ranks % per_host) return false;
-    if (per_host == ranks) { /* a single number counts the ranks of the only host */
-        snprintf(text, PLAN_HOSTS_TEXT, "%u", ranks);
-        return true;
-    }
-    for (uint32_t rank = 0, at = 0; rank < ranks; rank++)
-        at += (uint32_t)snprintf(text + at, PLAN_HOSTS_TEXT - at, "%s%u", rank ? " " : "",
-                                 round_robin ? rank % (ranks / per_host) : rank / per_host);
-    return true;
+    const hki_rates *v = &plan_given.rates;
+    char time[32];
+    printf("uplinks of %.3g GB/s, round trip between sites %s\n", plan_gb_per_s(v->uplink.byte_ps),
+           plan_time_text(2 * ((double)v->far.latency_ns + v->uplink.latency_ns) / 1e3, time));
 }
 
-void plan_place(struct argp_state *state, hk_tool_call *call, plan_placement p)
+static hki_layout *read_hosts(struct argp_state *state, const char *text)
 {
-    static char hosts[PLAN_HOSTS_TEXT];
-    if (!p.per_host) return;
-    if (call->hosts) argp_error(state, "--hosts or --ranks-per-host, not both");
-    if (!plan_uniform_hosts(call->ranks, p.per_host, p.round_robin, hosts) && !p.any_ranks)
-        argp_error(state, "--ranks %u is not a multiple of --ranks-per-host %u", call->ranks,
-                   p.per_host);
-    call->hosts = hosts;
+    static hki_layout *layout;
+    const char *why;
+    hki_free(layout);
+    if (hki_layout_read(text, strlen(text), &layout, &why))
+        argp_error(state, "--hosts %s: %s", text, why);
+    return layout;
 }
 
-plan_site_options plan_sites;
-
-hk_tool_uplinks plan_uplinks(void)
+void plan_take_hosts(struct argp_state *state, char *text)
 {
-    return (hk_tool_uplinks){(double)plan_sites.uplink_bytes_per_s / 1e9,
-                             plan_sites.round_trip_us / 2};
+    plan_given.hosts = text;
+    plan_given.call.ranks = read_hosts(state, text)->ranks;
 }
 
-const char *plan_with_sites(const char *hosts)
+void plan_place(struct argp_state *state)
 {
-    static char text[4 * PLAN_HOSTS_TEXT];
-    if (!plan_sites.text) return hosts;
-    if (snprintf(text, sizeof text, "%s sites %s", hosts, plan_sites.text) >= (int)sizeof text)
-        tool_fail(TOOL_USAGE, "--hosts and --sites are too long");
-    return text;
+    static char text[5 * HKI_LAYOUT_RANKS + 1]; /* a space and 4 digits per rank */
+    const uint32_t ranks = plan_given.call.ranks, per_host = plan_given.per_host;
+    if (!per_host) return;
+    if (plan_given.hosts && plan_given.hosts != text)
+        argp_error(state, "--hosts or --ranks-per-host, not both");
+    if (ranks % per_host)
+        argp_error(state, "--ranks %u is not a multiple of --ranks-per-host %u", ranks, per_host);
+    hki_writer w = {text, sizeof text, 0};
+    if (per_host == ranks)
+        hki_append(&w, "%u", ranks); /* one number counts the only host's ranks */
+    for (uint32_t rank = 0; per_host < ranks && rank < ranks; rank++)
+        hki_append(&w, "%s%u", rank ? " " : "",
+                   plan_given.round_robin ? rank % (ranks / per_host) : rank / per_host);
+    plan_given.hosts = text;
 }
 
-void plan_place_sites(struct argp_state *state, hk_tool_call *call)
+static void add_sites(struct argp_state *state, hki_layout *l, const char *text)
 {
-    const char *text = plan_sites.text;
-    if (text && call->hosts && strcasestr(call->hosts, "sites"))
+    if (l && strcasestr(plan_given.hosts, "sites"))
         argp_error(state, "--hosts has sites: leave out --sites");
-    if (text && call->hosts) call->hosts = plan_with_sites(call->hosts);
-    if (hk_tool_sites(call->hosts)) return;
-    if (text && call->hosts && !hk_tool_hosts(call->hosts, NULL, 0, (char[HK_TOOL_TEXT]){0}))
+    if (l && !hki_layout_read_sites(text, strlen(text), l))
         argp_error(state,
                    "--sites %s: give all hosts of --hosts or --ranks-per-host a site, as in 2+2 "
                    "or \"0 1 0 1\" for four",
                    text);
-    if (text)
+    if (!l || !l->sites)
         argp_error(state,
                    "--sites %s: there must be two sites or more, and fewer than hosts, as in "
                    "--hosts 1+1+1+1 --sites 2+2",
                    text);
-    if (plan_sites.uplink_bytes_per_s || plan_sites.round_trip_us > 0)
-        argp_error(state, "--uplink-rate and --site-round-trip need --sites");
 }
 
-void plan_print_uplinks(const hk_tool_rates *rates)
+hki_layout *plan_layout(struct argp_state *state)
 {
-    const hk_tool_uplinks given = plan_uplinks();
-    const double us = rates->far.latency_us;
-    char time[32];
-    printf("uplinks of %.3g GB/s, round trip between sites %s\n",
-           given.gb_per_s > 0 ? given.gb_per_s : rates->link_gb_per_s,
-           plan_time_text(2 * (given.latency_us > us ? given.latency_us : us), time));
+    plan_shared *o = &plan_given;
+    hki_layout *l = o->hosts ? read_hosts(state, o->hosts) : NULL;
+    const char *why = "rates belong to hosts";
+    if (o->sites) add_sites(state, l, o->sites);
+    if (!(l && l->sites) && (o->uplink_bytes_per_s || o->site_round_trip_us > 0))
+        argp_error(state, "--uplink-rate and --site-round-trip need --sites");
+    if (o->links && (!l || hki_layout_read_rates(o->links, strlen(o->links), l, &why)))
+        argp_error(state, "%s", why);
+    o->call.layout = l;
+    return l;
 }
 
-hk_tool_plans *plan_read(const char *path)
+hki_plans *plan_read(const char *path)
 {
     /* `hocket plan` prints up to half of this, for 4096 ranks. */
-    static const input_format format = {"a plan file", UINT64_C(8) << 30, hk_tool_plans_may_start};
+    static const input_format format = {"a plan file", UINT64_C(8) << 30, hki_plans_may_start};
     char error[HK_TOOL_TEXT];
     size_t len;
     FILE *f = strcmp(path, "-") ? fopen(path, "r") : stdin;
     if (!f) tool_fail(TOOL_USAGE, "%s: neither an operation nor a file: %s", path, strerror(errno));
     char *text = input_read(f, path, &format, &len);
     if (f != stdin) fclose(f);
-    hk_tool_plans *plans = hk_tool_plans_read(text, len, error);
+    hki_plans *plans = hki_plans_read(text, len, error);
     free(text);
     if (!plans) tool_fail(TOOL_USAGE, "%s: %s", path, error);
     return plans;
 }
 
-hk_tool_plans *plan_build_checked(const hk_tool_call *call, int cpus, hk_tool_cost *measured)
+hki_plans *plan_build_checked(const hki_algo *algo, hki_call call, hki_check_report *report)
 {
     char error[HK_TOOL_TEXT];
-    hk_tool_report report;
-    hk_tool_call planned = *call;
-    const uint32_t slots = hk_tool_slots(call, cpus);
-    if (slots > HK_TOOL_USUAL_SLOTS) planned.slots = slots;
-    hk_tool_plans *plans = hk_tool_plans_build(&planned, HK_TOOL_ALL_RANKS, error);
-    if (!plans) return NULL;
-    const hk_tool_uplinks uplinks = plan_uplinks();
-    hk_tool_plans_set_uplinks(plans, &uplinks);
-    hk_tool_plans_check(plans, &report);
-    *measured = report.cost;
-    if (!report.status) return plans;
-    hk_tool_plans_free(plans);
+    const uint32_t slots = hki_estimate_slots(algo, call, plan_given.rates.cpus);
+    if (slots > HK_TOOL_USUAL_SLOTS) call.slots = slots;
+    hki_plans *plans = hki_plans_build(algo, call, HKI_EVERY_RANK, error);
+    if (plans && !hki_plans_check(plans, report)) return plans;
+    hki_plans_free(plans);
     return NULL;
 }
 
-void plan_write(const hk_tool_plans *plans, uint32_t rank, size_t chunk, unsigned depth, FILE *to)
+void plan_write(const hki_plan *plan, size_t chunk, unsigned depth)
 {
-    const size_t room = 1 + hk_tool_plans_print(plans, rank, chunk, depth, NULL, 0);
+    const size_t room = 1 + hki_plan_print_chunks(plan, chunk, depth, NULL, 0);
     char *text = tool_alloc(room);
-    hk_tool_plans_print(plans, rank, chunk, depth, text, room);
-    fputs(text, to);
+    hki_plan_print_chunks(plan, chunk, depth, text, room);
+    fputs(text, stdout);
     free(text);
 }
 
-size_t plan_count(const hk_tool_op *op, hk_dtype dtype, uint32_t ranks, size_t bytes)
+size_t plan_count(const hki_call *c, size_t bytes)
 {
-    const size_t blocks = op->in.holds == HK_TOOL_VECTOR ? 1 : ranks;
-    const size_t fits = bytes / blocks / hk_dtype_size(dtype);
-    return op->in.holds == HK_TOOL_NOTHING ? 0 : fits ? fits : 1;
+    const size_t blocks = hki_ops[c->op].in.is == HKI_VECTOR ? 1 : c->ranks;
+    return hki_op_moves(c->op) ? hki_max(bytes / blocks / hk_dtype_size(c->dtype), 1) : 0;
 }
 
 const char *plan_time_text(double us, char text[32])
@@ -160,7 +154,7 @@ void plan_print_traffic_header(bool has_sites)
     puts("");
 }
 
-void plan_print_traffic(const char *name, const hk_tool_traffic *t, bool has_sites)
+void plan_print_traffic(const char *name, const hki_traffic *t, bool has_sites)
 {
     printf("  %-28s %15.0f %15.0f %15.0f", name, t->hosts, t->numa, t->l3);
     if (has_sites) printf(" %15.0f", t->sites);

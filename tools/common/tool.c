@@ -4,6 +4,7 @@
 #include "net/transport.h"
 #include "output.h"
 
+#include <math.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -71,6 +72,10 @@ double tool_gb_per_s(struct argp_state *state, const char *option, const char *t
     return rate;
 }
 
+uint32_t tool_ns(double us) { return (uint32_t)lround(fmin(fmax(us, 0) * 1000, UINT32_MAX)); }
+
+uint32_t tool_byte_ps(double gb_per_s) { return gb_per_s > 0 ? tool_ns(1 / gb_per_s) : 0; }
+
 uint64_t tool_rate(struct argp_state *state, const char *option, const char *text)
 {
     uint64_t rate = 0;
@@ -109,30 +114,38 @@ size_t tool_word(struct argp_state *state, const char *option, const char *text,
     return 0;
 }
 
-bool tool_op(const char *name, hk_tool_op *op)
+bool tool_op(const char *name, hki_op *op)
 {
-    for (size_t i = 0; hk_tool_op_at(i, op); i++)
-        if (op->collective && hki_name_is(name, op->name))
-            return !strcmp(name, op->name) || access(name, F_OK);
-    return false;
+    return hki_op_parse(name, op) && hki_op_is_collective(*op) &&
+           (!strcmp(name, hki_op_name(*op)) || access(name, F_OK));
 }
 
-void tool_take_op(struct argp_state *state, const char *text, hk_tool_op *op)
+size_t tool_op_names(const char *names[HKI_OPS], bool with_vector_variants)
 {
-    const char *names[64];
     size_t n = 0;
-    for (size_t i = 0; n < 64 && hk_tool_op_at(i, op); i++)
-        if (op->collective) names[n++] = op->name;
-    tool_op(names[tool_word(state, "operation", text, names, n)], op);
-}
-
-size_t tool_algos(const char *op, const char *names[64])
-{
-    hk_tool_algo a;
-    size_t n = 0;
-    for (size_t i = 0; n < 64 && hk_tool_algo_at(i, &a); i++)
-        if (!strcmp(a.op, op)) names[n++] = a.name;
+    for (hki_op op = 0; op < HKI_OPS; op++)
+        if (hki_op_is_collective(op) && (with_vector_variants || !hki_op_has_counts(op)))
+            names[n++] = hki_op_name(op);
     return n;
+}
+
+hki_op tool_take_op(struct argp_state *state, const char *text, bool with_vector_variants)
+{
+    const char *names[HKI_OPS];
+    const size_t n = tool_op_names(names, with_vector_variants);
+    hki_op op = 0;
+    hki_op_parse(names[tool_word(state, "operation", text, names, n)], &op);
+    return op;
+}
+
+const hki_algo *tool_take_algo(struct argp_state *state, const char *option, const char *text,
+                               hki_op op)
+{
+    const char *names[64] = {NULL};
+    size_t n = 0;
+    HKI_EACH_ALGO (a, op)
+        if (n < HKI_COUNT(names)) names[n++] = a->name;
+    return hki_algo_find(op, names[tool_word(state, option, text, names, n)]);
 }
 
 static hk_redop tool_redop(struct argp_state *state, const char *text)
@@ -160,13 +173,13 @@ static hk_dtype tool_dtype(struct argp_state *state, const char *text)
     return (hk_dtype)tool_word(state, "--dtype", text, names, HK_DTYPES);
 }
 
-const char *tool_wire(struct argp_state *state, const char *text)
+const hki_codec *tool_wire(struct argp_state *state, const char *text)
 {
     const char *names[32] = {NULL};
     size_t n = 0;
     for (; n < HKI_COUNT(names) && hki_codecs[n]; n++)
         names[n] = hki_codecs[n]->name;
-    return hki_is_off(text) ? NULL : names[tool_word(state, "--wire", text, names, n)];
+    return hki_is_off(text) ? NULL : hki_codecs[tool_word(state, "--wire", text, names, n)];
 }
 
 static void put_operations(FILE *f)
@@ -220,7 +233,8 @@ static void store(struct argp_state *state, const tool_option *o, char *text)
     if (o->dtype) *o->dtype = tool_dtype(state, text);
     if (o->redop) *o->redop = tool_redop(state, text);
     if (o->microseconds) *o->microseconds = tool_microseconds(state, name, text);
-    if (o->gb_per_s) *o->gb_per_s = tool_gb_per_s(state, name, text);
+    if (o->ns) *o->ns = tool_ns(tool_microseconds(state, name, text));
+    if (o->byte_ps) *o->byte_ps = tool_byte_ps(tool_gb_per_s(state, name, text));
     if (o->bytes_per_s) *o->bytes_per_s = tool_rate(state, name, text);
     if (o->integer) *o->integer = (int)tool_number(state, name, text, o->low, o->high);
     if (o->number) *o->number = (uint32_t)tool_number(state, name, text, o->low, o->high);
@@ -236,7 +250,6 @@ static int key_of(const tool_option *options, int i)
 static error_t dispatch(int key, char *text, struct argp_state *state)
 {
     const tool_syntax *s = state->input;
-    if (key == ARGP_KEY_INIT && s->children) state->child_inputs[0] = s->child_input;
     if (key == ARGP_KEY_END && s->check) s->check(state);
     if (key == ARGP_KEY_ARG && s->argument) {
         s->argument(state, text);

@@ -12,7 +12,7 @@
 
 #include <hocket/hocket.h>
 #include <hocket/unstable/host.h>
-#include <hocket/unstable/plan.h>
+#include <hocket/unstable/records.h>
 
 #include <argp.h>
 #include <stdbool.h>
@@ -55,11 +55,13 @@ typedef struct tool_option {
     char letter; /* the short form, if there is one */
     int flags;   /* OPTION_HIDDEN or OPTION_ALIAS */
     bool *flag;  /* becomes true if the option is given, with or without a value */
-    const char **text, **transport, **wire;
+    const char **text, **transport;
+    const hki_codec **wire;
     size_t *size;
     hk_dtype *dtype;
     hk_redop *redop;
-    double *microseconds, *gb_per_s;
+    double *microseconds;
+    uint32_t *ns, *byte_ps; /* from microseconds, and from GB/s */
     uint64_t *bytes_per_s;
     int *integer;
     uint32_t *number;
@@ -75,7 +77,6 @@ typedef struct tool_syntax {
     void (*argument)(struct argp_state *, char *text); /* takes each positional argument */
     void (*check)(struct argp_state *);                /* runs at the end */
     const struct argp_child *children;                 /* one set of shared options */
-    void *child_input;
 } tool_syntax;
 
 /* argp_parse with exit code 2 for a wrong command line. */
@@ -87,18 +88,22 @@ const char *tool_size_text(size_t bytes, char text[32]); /* 65536 as "64K" */
 /* Parse a positive duration or rate. A number without a unit is in the unit of the result. */
 double tool_microseconds(struct argp_state *, const char *option, const char *text);
 double tool_gb_per_s(struct argp_state *, const char *option, const char *text);
+/* Convert to the predictor's units. A rate of 0 takes no time. */
+uint32_t tool_ns(double us);
+uint32_t tool_byte_ps(double gb_per_s);
 /* Parses a rate with a unit, or in bytes per second. Returns bytes per second. */
 uint64_t tool_rate(struct argp_state *, const char *option, const char *text);
 /* Index of text in words[0..n). */
 size_t tool_word(struct argp_state *, const char *option, const char *text,
                  const char *const *words, size_t n);
 /* The collective of that name, or false. An existing file wins over an inexact spelling. */
-bool tool_op(const char *name, hk_tool_op *);
-void tool_take_op(struct argp_state *, const char *text, hk_tool_op *);
-/* The algorithms of an operation; returns how many. */
-size_t tool_algos(const char *op, const char *names[64]);
+bool tool_op(const char *name, hki_op *);
+/* Lists the names of the collectives, and returns how many there are. */
+size_t tool_op_names(const char *names[HKI_OPS], bool with_vector_variants);
+hki_op tool_take_op(struct argp_state *, const char *text, bool with_vector_variants);
+const hki_algo *tool_take_algo(struct argp_state *, const char *option, const char *text, hki_op);
 /* A wire format that the library has; NULL for off. */
-const char *tool_wire(struct argp_state *, const char *text);
+const hki_codec *tool_wire(struct argp_state *, const char *text);
 
 const char *tool_name(void); /* "hocket COMMAND", once its arguments are parsed */
 /* Prints "hocket COMMAND: " and the message as a line, and exits with `code`. */

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "doctor/trace_checks_network.h"
 
-#include <hocket/unstable/locality.h>
+#include "inspect/plans.h"
 
 #include <math.h>
 #include <stdlib.h>
@@ -96,60 +96,68 @@ static double recorded_lossless_shrink(const trace_job *job)
 
 /* ---- Routes */
 
-static double shrink_of(const char *wire, hk_dtype dtype)
+/* Returns the elements that the busiest site sends to other sites. */
+static uint64_t uplink_elements(const hki_plans *plans, const hki_layout *l)
 {
-    const hki_codec *codec = wire ? hki_codec_find(wire) : NULL;
-    return codec ? hki_codec_bits(codec) / (8 * (double)hk_dtype_size(dtype)) : 1;
+    uint64_t most = 0;
+    for (uint32_t site = 0; l->sites && site < l->sites->hosts; site++) {
+        uint64_t elements = 0;
+        for (uint32_t r = 0; r < plans->ranks; r++)
+            if (l->sites->host[l->host[r]] == site)
+                elements += hki_plan_sent_to_other_sites(plans->at[r]);
+        most = hki_max(most, elements);
+    }
+    return most;
 }
 
-/* Returns false if the algorithm cannot do the call. */
-static bool measure_plans(const trace_network *net, const hk_tool_call *call, size_t elements,
-                          trace_route *route)
+/* Returns false if there is no algorithm, or it cannot do the call. */
+static bool measure_plans(const trace_network *net, const hki_algo *algo, const hki_call *call,
+                          size_t elements, trace_route *route)
 {
-    char error[HK_TOOL_TEXT];
-    hk_tool_report report;
-    hk_tool_plans *plans = hk_tool_plans_build(call, HK_TOOL_ALL_RANKS, error);
-    if (!plans) return false;
-    hk_tool_plans_check(plans, &report);
-    const double uplink_bytes = hk_tool_plans_uplink_bytes(plans);
-    hk_tool_plans_free(plans);
-    if (report.status) return false;
-    const hk_tool_cost *cost = &report.cost;
-    route->traffic = (double)(net->hosts > 1 ? cost->remote : cost->busiest) / (double)elements;
-    if (net->is_uplink_bound)
-        route->traffic = uplink_bytes / (double)(elements * hk_dtype_size(call->dtype));
-    route->rounds = (double)(net->hosts > 1 ? cost->remote_rounds : cost->rounds);
-    snprintf(route->algorithm, sizeof route->algorithm, "%s", call->algorithm);
-    return true;
+    hki_check_report cost;
+    hki_plans *plans = algo ? hki_plans_build(algo, *call, HKI_EVERY_RANK, (char[HK_TOOL_TEXT]){0})
+                            : NULL;
+    const bool right = plans && !hki_plans_check(plans, &cost);
+    if (right) {
+        uint64_t sent = net->hosts > 1 ? cost.remote : cost.busiest;
+        if (net->is_uplink_bound) sent = uplink_elements(plans, call->layout);
+        route->traffic = (double)sent / (double)elements;
+        route->rounds = (double)(net->hosts > 1 ? cost.remote_rounds : cost.rounds);
+        snprintf(route->algorithm, sizeof route->algorithm, "%s", algo->name);
+    }
+    hki_plans_free(plans);
+    return right;
 }
 
 static void plan_route(const trace_network *net, trace_route *route)
 {
     const hk_tool_event *e = &route->like;
-    hk_tool_op op;
+    const char *wire = route->wire ? route->wire : trace_codec(e), *why;
+    const char *hosts = route->choice == TRACE_DECLARED ? net->declared_layout : net->layout;
+    hki_call call = {.op = e->op,
+                     .ranks = net->ranks,
+                     .dtype = e->dtype,
+                     .redop = HK_SUM,
+                     .codec = wire ? hki_codec_find(wire) : NULL};
+    const bool is_vector = hki_ops[call.op].in.is == HKI_VECTOR;
+    const size_t blocks = is_vector ? 1 : net->ranks, size = hk_dtype_size(call.dtype);
     snprintf(route->algorithm, sizeof route->algorithm, "%.*s", (int)strcspn(e->name, " "),
              e->name);
-    hk_tool_call call = {.algorithm = route->algorithm,
-                         .ranks = net->ranks,
-                         .dtype = (hk_dtype)e->dtype,
-                         .redop = HK_SUM,
-                         .hosts = route->choice == TRACE_DECLARED ? net->declared_layout
-                                                                  : net->layout,
-                         .wire = route->wire ? route->wire : trace_codec(e)};
-    route->shrink = shrink_of(call.wire, call.dtype);
+    route->shrink = call.codec ? hki_codec_bits(call.codec) / (8 * (double)size) : 1;
     route->rounds = 2 * log2(net->ranks);
-    if (!hk_tool_op_at(e->op, &op)) return;
-    route->traffic = op.in.holds == HK_TOOL_VECTOR ? 2 : 1; /* the bound for many hosts */
-    if (net->ranks > TRACE_PLANNED_RANKS) return;
-    const size_t blocks = op.in.holds == HK_TOOL_VECTOR ? 1 : net->ranks;
-    const size_t bytes = e->bytes < PLANNED_BYTES ? e->bytes : PLANNED_BYTES;
-    call.op = op.name;
-    call.count = bytes / hk_dtype_size(call.dtype) / blocks;
-    if (!call.count) call.count = 1;
-    if (route->choice == TRACE_RECORDED && measure_plans(net, &call, call.count * blocks, route))
+    route->traffic = is_vector ? 2 : 1; /* the bound for many hosts */
+    hki_layout *layout;
+    if (net->ranks > TRACE_PLANNED_RANKS || !hki_op_is_collective(call.op) ||
+        hki_layout_read(hosts, strlen(hosts), &layout, &why))
         return;
-    call.algorithm = hk_tool_choice(&call, 0);
-    if (call.algorithm) measure_plans(net, &call, call.count * blocks, route);
+    call.layout = layout;
+    call.count = hki_max(hki_min(e->bytes, PLANNED_BYTES) / size / blocks, 1);
+    const hki_algo *recorded = route->choice == TRACE_RECORDED
+                                   ? hki_algo_find(call.op, route->algorithm)
+                                   : NULL;
+    if (!measure_plans(net, recorded, &call, call.count * blocks, route))
+        measure_plans(net, hki_estimate_choice(call, 0), &call, call.count * blocks, route);
+    hki_free(layout);
 }
 
 static bool alike(const hk_tool_event *a, const hk_tool_event *b)
@@ -256,13 +264,12 @@ static double small_collective_ns(const trace_steps *s)
  * model gives the measured total. */
 static void solve(const trace_fit *fit, double link, trace_network *net)
 {
-    hk_tool_rates usual;
-    hk_tool_rates_usual(&usual);
-    const hk_tool_path *path = net->hosts > 1 ? &usual.far : &usual.near;
+    static const hki_rates usual = HKI_RATES_USUAL;
+    const hki_path *path = net->hosts > 1 ? &usual.far : &usual.near;
     const bool rate_known = net->hosts == 1 || link > 0;
-    const double least_byte_ns = net->hosts > 1 && link > 0 ? 1e9 / link : 1 / path->gb_per_s;
+    const double least_byte_ns = net->hosts > 1 && link > 0 ? 1e9 / link : path->copy_ps / 1e3;
     const double x = fit->x / fit->n, y = fit->y / fit->n, variance = fit->xx / fit->n - x * x;
-    double latency_ns = 1e3 * (2 * path->message_us + path->latency_us) * fit->rounds / fit->n;
+    double latency_ns = (2.0 * path->message_ns + path->latency_ns) * fit->rounds / fit->n;
     if (rate_known) latency_ns *= 10;
     if (fit->small_ns > 0) latency_ns = fit->small_ns;
     if (fit->most_x > 2 * fit->least_x && variance > 0)

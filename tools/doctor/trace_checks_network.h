@@ -32,7 +32,7 @@ typedef struct trace_route {
 
 typedef struct trace_network {
     uint32_t ranks, hosts, sites;   /* sites: 0 if the trace has none */
-    char *layout, *declared_layout; /* hk_tool_call.hosts, as recorded and with HOCKET_SITE */
+    char *layout, *declared_layout; /* as text, as recorded and with HOCKET_SITE */
     bool is_uplink_bound;
     bool layout_recorded; /* otherwise each machine counts as a host */
     bool unequal_links;

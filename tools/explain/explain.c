@@ -10,29 +10,22 @@
 enum { MOST_RANKS = 128 };
 
 typedef struct explain_options {
-    hk_tool_call call;
-    hk_tool_op op;
-    hk_tool_rates rates;
-    hk_tool_locality locality;
-    char *layout; /* the hosts with their levels */
-    uint32_t hosts;
-    uint32_t sites;
-    bool several_hosts;
-    plan_placement placement;
+    char *hosts; /* with their levels */
+    hki_layout *layout;
     char links[2048];
+    uint32_t nlinks;
     size_t bytes;
     double round_trip_us;
 } explain_options;
 
 typedef struct candidate {
-    const char *name;
-    hk_tool_prediction time;
+    const hki_algo *algo;
+    hki_prediction time;
     uint64_t remote; /* elements of the host that sends most to others */
-    hk_tool_traffic traffic;
+    hki_traffic traffic;
 } candidate;
 
-static explain_options given = {
-    .call = {.ranks = 4, .dtype = HK_F32, .redop = HK_SUM, .slots = HK_TOOL_USUAL_SLOTS}};
+static explain_options given;
 
 /* ---- Command line */
 
@@ -45,13 +38,12 @@ static void take_links(struct argp_state *state, char *text)
     snprintf(copy, sizeof copy, "%s", text);
     while ((item = strsep(&rest, ","))) {
         const uint64_t rate = tool_rate(state, "--link-rate", item);
-        if (o->hosts == MOST_RANKS) argp_error(state, "--link-rate: that list is too long");
+        if (o->nlinks == MOST_RANKS) argp_error(state, "--link-rate: that list is too long");
         if (rate < 1000000)
             argp_error(state, "--link-rate %s: give rates such as 1gbit or 100mbit", item);
-        if (!o->hosts++) o->rates.link_gb_per_s = (double)rate / 1e9;
+        if (!o->nlinks++) plan_given.rates.link_ps = tool_byte_ps((double)rate / 1e9);
         n += (size_t)snprintf(o->links + n, sizeof o->links - n, "%.3f ", (double)rate / 1e9);
     }
-    if (o->hosts > 1) o->call.rates = o->links;
 }
 
 static void take_word(struct argp_state *state, char *text)
@@ -62,78 +54,66 @@ static void take_word(struct argp_state *state, char *text)
     }
     if (state->arg_num > 1)
         argp_error(state, "an operation and a size are enough: remove '%s'", text);
-    tool_take_op(state, text, &given.op);
-    given.call.op = given.op.name;
+    plan_given.call.op = tool_take_op(state, text, true);
 }
 
 /* Without --hosts, all ranks are on one host. */
-static void describe_layout(struct argp_state *state, explain_options *o)
+static void describe_layout(struct argp_state *state, plan_shared *o)
 {
-    const size_t room = (o->call.hosts ? strlen(o->call.hosts) : 0) + 64;
-    const uint32_t numa = o->locality.ranks_per_numa, l3 = o->locality.ranks_per_l3;
+    const size_t room = (o->hosts ? strlen(o->hosts) : 0) + 64;
+    const uint32_t numa = o->per_numa, l3 = o->per_l3;
     if (numa > o->call.ranks || l3 > o->call.ranks)
         argp_error(state, "--ranks-per-numa and --ranks-per-l3 cannot exceed the %u ranks",
                    o->call.ranks);
-    const char *hosts = o->call.hosts ? o->call.hosts : "";
+    const char *hosts = o->hosts ? o->hosts : "";
     if ((numa && strstr(hosts, "numa")) || ((numa || l3) && strstr(hosts, "l3")))
         argp_error(state, "--hosts has groups: leave out --ranks-per-numa and --ranks-per-l3");
-    char *text = o->layout = tool_alloc(room);
+    char *text = given.hosts = tool_alloc(room);
     const char *sites = strcasestr(hosts, "sites"); /* they follow the groups */
     if (!sites || !(numa || l3)) sites = hosts + strlen(hosts);
-    size_t n = (size_t)(o->call.hosts ? snprintf(text, room, "%.*s", (int)(sites - hosts), hosts)
-                                      : snprintf(text, room, "%u", o->call.ranks));
+    size_t n = (size_t)(o->hosts ? snprintf(text, room, "%.*s", (int)(sites - hosts), hosts)
+                                 : snprintf(text, room, "%u", o->call.ranks));
     n -= *sites && text[n - 1] == ' ';
     if (numa) n += (size_t)snprintf(text + n, room - n, " numa %u", numa);
     if (l3) n += (size_t)snprintf(text + n, room - n, " l3 %u", l3);
     if (*sites) snprintf(text + n, room - n, " %s", sites);
-    if (plan_hosts(state, text) != o->call.ranks)
-        argp_error(state, "--hosts and --ranks have different numbers of ranks");
-    o->call.hosts = text;
+    o->hosts = text;
 }
 
 static void check(struct argp_state *state)
 {
-    const explain_options *o = &given;
-    uint32_t host[MOST_RANKS], last = 0;
-    char error[HK_TOOL_TEXT];
+    plan_shared *o = &plan_given;
     if (state->arg_num < 2)
         argp_error(state, "give an operation and a size: hocket explain all_reduce 16M");
     if (o->call.ranks > MOST_RANKS) argp_error(state, "%d ranks at most", MOST_RANKS);
-    plan_place(state, &given.call, o->placement);
-    describe_layout(state, &given);
-    plan_place_sites(state, &given.call);
-    given.sites = hk_tool_sites(o->call.hosts);
-    if (o->sites && o->call.rates)
+    plan_place(state);
+    describe_layout(state, o);
+    const hki_layout *l = plan_layout(state);
+    if (l->ranks != o->call.ranks)
+        argp_error(state, "--hosts and --ranks have different numbers of ranks");
+    if (l->sites && given.nlinks > 1)
         argp_error(state, "a job with sites plans for equal links: give --link-rate one rate");
-    if (hk_tool_hosts(o->call.hosts, host, MOST_RANKS, error))
-        for (uint32_t r = 0; r < o->call.ranks; r++)
-            last = host[r] > last ? host[r] : last;
-    given.several_hosts = last > 0;
-    if (o->round_trip_us > 0 && !last)
+    if (given.round_trip_us > 0 && l->hosts == 1)
         argp_error(state, "--round-trip is that between hosts: add --hosts, such as 1+1");
-    if (o->hosts > 1 && o->hosts != last + 1)
-        argp_error(state, "--link-rate has %u rates, but there are %u hosts", o->hosts, last + 1);
+    if (given.nlinks > 1 && given.nlinks != l->hosts)
+        argp_error(state, "--link-rate has %u rates, but there are %u hosts", given.nlinks,
+                   l->hosts);
+    if (given.nlinks > 1) o->links = given.links;
+    given.layout = plan_layout(state);
+    if (given.round_trip_us > 0) o->rates.far.latency_ns = tool_ns(given.round_trip_us / 2);
 }
-
-static void take_hosts(struct argp_state *state, char *text)
-{
-    given.call.hosts = text;
-    given.call.ranks = plan_hosts(state, text);
-}
-
-static void take_one_machine(struct argp_state *state, char *text) { given.rates.one_machine = 1; }
 
 static const tool_option options[] = {
-    {"ranks", "N", 1, "number of ranks (4)", .number = &given.call.ranks, .low = 1,
+    {"ranks", "N", 1, "number of ranks (4)", .number = &plan_given.call.ranks, .low = 1,
      .high = MOST_RANKS},
     {"wire", "FORMAT", 1, "compress inter-host traffic (`hocket info wire`)",
-     .wire = &given.call.wire},
-    {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
-    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &given.placement.per_host, .low = 1,
+     .wire = &plan_given.call.codec},
+    PLAN_HOSTS_OPTION(plan_take_hosts),
+    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &plan_given.per_host, .low = 1,
      .high = MOST_RANKS},
-    {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &given.locality.ranks_per_numa, .low = 1,
+    {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &plan_given.per_numa, .low = 1,
      .high = MOST_RANKS},
-    {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &given.locality.ranks_per_l3, .low = 1,
+    {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &plan_given.per_l3, .low = 1,
      .high = MOST_RANKS},
     {"link-rate", "RATE,...", 1,
      "rate of each host's link (1gbit), or a list with one for each host, such as "
@@ -143,43 +123,39 @@ static const tool_option options[] = {
     {"round-trip", "TIME", 1, "round trip between hosts, such as 40ms (40us)",
      .microseconds = &given.round_trip_us},
     PLAN_SITE_OPTIONS(1),
-    {"cpus", "N", 1, "CPUs of each host (one for each rank)", .integer = &given.rates.cpus,
+    {"cpus", "N", 1, "CPUs of each host (one for each rank)", .number = &plan_given.rates.cpus,
      .low = 1, .high = 4096},
     {"one-machine", NULL, 1, "with --cpus: all hosts share these CPUs, as network namespaces do",
-     .parse = take_one_machine},
-    {"dtype", "TYPE", 1, "<types> (f32)", .dtype = &given.call.dtype},
+     .flag = &plan_given.rates.one_machine},
+    {"dtype", "TYPE", 1, "<types> (f32)", .dtype = &plan_given.call.dtype},
     {0},
 };
 
 /* ---- Candidates */
 
 /* false: the algorithm cannot do the call. */
-static bool predict(explain_options *o, const char *name, candidate *c)
+static bool predict(const hki_algo *algo, candidate *c)
 {
-    hk_tool_cost cost;
-    o->call.algorithm = name;
-    hk_tool_plans *plans = plan_build_checked(&o->call, o->rates.cpus, &cost);
+    hki_check_report report;
+    hki_plans *plans = plan_build_checked(algo, plan_given.call, &report);
     if (!plans) return false;
-    const bool good = hk_tool_plans_predict(plans, &o->rates, &c->time);
-    c->name = name;
-    c->remote = cost.remote;
-    hk_tool_plans_traffic(plans, &c->traffic);
-    hk_tool_plans_free(plans);
+    *c = (candidate){.algo = algo, .remote = report.remote, .traffic = hki_plans_traffic(plans)};
+    const bool good = hki_estimate(plans, &plan_given.rates, &c->time);
+    hki_plans_free(plans);
     return good;
 }
 
 static int by_time(const void *a, const void *b)
 {
-    const double x = ((const candidate *)a)->time.us, y = ((const candidate *)b)->time.us;
+    const uint64_t x = ((const candidate *)a)->time.ns, y = ((const candidate *)b)->time.ns;
     return x < y ? -1 : x > y;
 }
 
-static size_t predict_all(explain_options *o, candidate *c, size_t room)
+static size_t predict_all(candidate *c, size_t room)
 {
-    hk_tool_algo a;
     size_t n = 0;
-    for (size_t i = 0; n < room && hk_tool_algo_at(i, &a); i++)
-        if (!strcmp(a.op, o->call.op) && predict(o, a.name, &c[n])) n++;
+    HKI_EACH_ALGO (algo, plan_given.call.op)
+        if (n < room && predict(algo, &c[n])) n++;
     qsort(c, n, sizeof *c, by_time);
     return n;
 }
@@ -187,28 +163,31 @@ static size_t predict_all(explain_options *o, candidate *c, size_t room)
 /* What its time is spent on, or what it sends more than the one that sends least. */
 static void print_reason(const candidate *c, uint64_t least)
 {
-    const hk_tool_prediction *t = &c->time;
+    static const char *const limits[] = {[HKI_LIMIT_CPU] = "CPU",
+                                         [HKI_LIMIT_SENDING] = "the link of host",
+                                         [HKI_LIMIT_RECEIVING] = "the link of host",
+                                         [HKI_LIMIT_UPLINK] = "the uplink of site",
+                                         [HKI_LIMIT_LEVEL + HKI_NUMA] = "the link of NUMA node",
+                                         [HKI_LIMIT_LEVEL + HKI_L3] = "the link of L3 group"};
+    const hki_prediction *t = &c->time;
     if (t->percent < 50)
         printf("it waits for messages most of the time");
-    else if (!strcmp(t->limit, "CPU"))
-        printf("CPU %u is busy %d %% of the time", t->which, t->percent);
     else
-        printf("the %s of %s %u is busy %d %% of the time",
-               strcmp(t->limit, "site") ? "link" : "uplink",
-               strncmp(t->limit, "link", 4) ? t->limit : "host", t->which, t->percent);
+        printf("%s %u is busy %u %% of the time", limits[t->limit], t->which, t->percent);
     if (least && c->remote * 10 > least * 11)
         printf("; a host sends %.1f times as many bytes", (double)c->remote / (double)least);
 }
 
-static void print(const candidate *c, size_t n, const char *chosen)
+static void print(const candidate *c, size_t n, const hki_algo *chosen)
 {
     uint64_t least = UINT64_MAX;
     for (size_t i = 0; i < n; i++)
         least = c[i].remote < least ? c[i].remote : least;
     for (size_t i = 0; i < n; i++) {
         char text[32];
-        printf("  %-22s %10s   %s", c[i].name, plan_time_text(c[i].time.us, text),
-               chosen && !strcmp(chosen, c[i].name) ? "chosen; " : "");
+        printf("  %-22s %10s   %s", c[i].algo->name,
+               plan_time_text((double)c[i].time.ns / 1000, text),
+               chosen == c[i].algo ? "chosen; " : "");
         print_reason(&c[i], least);
         puts("");
     }
@@ -222,7 +201,7 @@ static void print_traffic(const candidate *c, size_t n, bool has_sites)
         crosses = crosses || c[i].traffic.l3 > 0;
     if (crosses) plan_print_traffic_header(has_sites);
     for (size_t i = 0; crosses && i < n; i++)
-        plan_print_traffic(c[i].name, &c[i].traffic, has_sites);
+        plan_print_traffic(c[i].algo->name, &c[i].traffic, has_sites);
 }
 
 static const char doc[] =
@@ -245,26 +224,25 @@ static int run(int argc, char **argv)
                           .args_doc = "OPERATION SIZE",
                           .doc = doc};
     candidate candidates[64];
-    hk_tool_rates_usual(&given.rates);
-    tool_parse_syntax(&syntax, argc, argv, 0);
-    if (given.round_trip_us > 0) given.rates.far.latency_us = given.round_trip_us / 2;
-    given.call.latency_us = given.rates.far.latency_us;
-    if (plan_uplinks().latency_us > given.call.latency_us)
-        given.call.latency_us = plan_uplinks().latency_us;
-    given.call.link_gb_per_s = given.rates.link_gb_per_s;
-    given.call.count = plan_count(&given.op, given.call.dtype, given.call.ranks, given.bytes);
-    const size_t n = predict_all(&given, candidates, sizeof candidates / sizeof *candidates);
-    const char *chosen = hk_tool_choice(&given.call, given.rates.cpus);
+    hki_call *call = &plan_given.call;
+    call->ranks = 4;
+    call->slots = HK_TOOL_USUAL_SLOTS;
+    plan_parse(&syntax, argc, argv, 0);
+    hki_estimate_latency(given.layout, &plan_given.rates);
+    call->count = plan_count(call, given.bytes);
+    const size_t n = predict_all(candidates, HKI_COUNT(candidates));
+    const hki_layout *sites = given.layout->sites;
     char text[32] = "";
-    if (given.several_hosts) plan_time_text(2 * given.rates.far.latency_us, text);
-    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks, hosts %s%s%s",
-                given.call.op, given.bytes, hk_dtype_name(given.call.dtype), given.call.ranks,
-                given.call.hosts, *text ? ", round trip " : "", text);
-    if (given.sites) printf("%u sites, ", given.sites);
-    if (given.sites) plan_print_uplinks(&given.rates);
-    print(candidates, n, chosen);
-    print_traffic(candidates, n, given.sites > 0);
-    free(given.layout);
+    if (given.layout->hosts > 1) plan_time_text(plan_given.rates.far.latency_ns / 500.0, text);
+    output_line(stdout, "%s of %zu bytes (the full vector), %s, %u ranks, hosts %s%s%s%s%s",
+                hki_op_name(call->op), given.bytes, hk_dtype_name(call->dtype), call->ranks,
+                given.hosts, plan_given.sites ? " sites " : "",
+                plan_given.sites ? plan_given.sites : "", *text ? ", round trip " : "", text);
+    if (sites) printf("%u sites, ", sites->hosts);
+    if (sites) plan_print_uplinks();
+    print(candidates, n, hki_estimate_choice(*call, plan_given.rates.cpus));
+    print_traffic(candidates, n, sites);
+    free(given.hosts);
     return n ? TOOL_OK : TOOL_WRONG_DATA;
 }
 

@@ -6,6 +6,7 @@
 #include "common/output.h"
 #include "common/rdma.h"
 #include "common/tool.h"
+#include "inspect/plans.h"
 #include "kern/copy_profile.h"
 #include "kern/kern.h"
 #include "os/text_file.h"
@@ -49,7 +50,7 @@ static void types(void)
     for (hk_dtype t = 0; t < HK_DTYPES; t++) {
         printf("%-6s %4zu ", hk_dtype_name(t), 8 * hk_dtype_size(t));
         for (int op = 0; op < HK_REDOPS; op++)
-            if (hk_tool_reduces(t, HK_REDOP(op))) printf(" %s", hk_redop_name(HK_REDOP(op)));
+            if (hki_can_reduce(t, HK_REDOP(op))) printf(" %s", hk_redop_name(HK_REDOP(op)));
         puts("");
     }
 }

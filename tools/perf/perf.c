@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket perf: reads the command line, and starts or joins the ranks. */
+#include "inspect/plans.h"
 #include "run/launch.h"
 #include "perf.h"
 
@@ -17,24 +18,12 @@ static void take_op(struct argp_state *state, char *text)
 {
     perf_options *o = &given;
     const char *names[32];
-    size_t n = 0;
-    for (; n < perf_ops_n; n++)
-        names[n] = perf_ops[n].name;
+    size_t n = tool_op_names(names, true);
     names[n++] = "send_recv";
     names[n++] = "init";
     if (o->name) argp_error(state, "only one operation is possible: remove '%s'", text);
     o->name = names[tool_word(state, "operation", text, names, n)];
-    o->op = perf_op_find(o->name);
-    if (o->op) tool_op(o->name, &o->is);
-}
-
-/* The algorithms of an operation are what can be forced. */
-static void check_algo(struct argp_state *state, perf_options *o)
-{
-    const char *names[64];
-    if (!o->op) argp_error(state, "--algo: %s has no algorithms", o->name);
-    const size_t n = tool_algos(o->name, names);
-    o->algo = names[tool_word(state, "--algo", o->algo, names, n)];
+    if (!hki_op_parse(o->name, &o->op)) o->op = HKI_SEND;
 }
 
 static void check_cuda(struct argp_state *state, const perf_options *o)
@@ -54,15 +43,17 @@ static void check(struct argp_state *state)
     if (o->min == 0) o->min = 1;
     if (o->min > o->max) argp_error(state, "-b %zu is above -e %zu", o->min, o->max);
     if (o->matrix && !pairs) argp_error(state, "--matrix is for send_recv");
-    if (o->in_place && !o->is.in_place)
+    if (o->in_place && !hki_op_in_place(o->op))
         argp_error(state, "--in-place: %s cannot be in place", o->name);
-    if (!hk_tool_reduces(o->dtype, o->redop))
+    if (!hki_can_reduce(o->dtype, o->redop))
         argp_error(state, "--redop %s is for integer types: add --dtype i32",
                    hk_redop_name(o->redop));
-    if (o->fresh && !o->op) argp_error(state, "--fresh is for collective operations");
+    if (o->fresh && o->op == HKI_SEND) argp_error(state, "--fresh is for collective operations");
     if (o->cuda) check_cuda(state, o);
-    if (o->algo) check_algo(state, o);
-    if (o->options.wire && !o->is.reduces) argp_error(state, "--wire: %s adds nothing", o->name);
+    if (o->algo && o->op == HKI_SEND) argp_error(state, "--algo: %s has no algorithms", o->name);
+    if (o->algo) o->algo = tool_take_algo(state, "--algo", o->algo, o->op)->name;
+    if (o->options.wire && !hki_op_reduces(o->op))
+        argp_error(state, "--wire: %s adds nothing", o->name);
     if (pairs && o->ranks == 1) argp_error(state, "send_recv needs two ranks: -n 2");
 }
 
@@ -86,8 +77,9 @@ static void take_device(struct argp_state *state, char *text)
 
 static void take_wire(struct argp_state *state, char *text)
 {
-    given.options.wire = tool_wire(state, text);
-    if (!given.options.wire) unsetenv("HOCKET_WIRE");
+    const hki_codec *codec = tool_wire(state, text);
+    given.options.wire = codec ? codec->name : NULL;
+    if (!codec) unsetenv("HOCKET_WIRE");
 }
 
 static const tool_option options[] = {
@@ -176,7 +168,7 @@ static int run(int argc, char **argv)
     if (given.cuda) perf_cuda_load();
     meet(&r);
     if (given.cuda) r.gpus = perf_cuda_select(r.comm);
-    if (given.op)
+    if (given.op != HKI_SEND)
         perf_collective(&r);
     else if (!strcmp(given.name, "init"))
         perf_init(&r);
@@ -184,8 +176,9 @@ static int run(int argc, char **argv)
         perf_send_recv(&r);
     else
         fprintf(stderr, "hocket perf: send_recv needs two ranks\n");
-    const int code = given.op || r.ranks > 1 || !strcmp(given.name, "init") ? perf_report_end(&r)
-                                                                            : TOOL_USAGE;
+    const int code = given.op != HKI_SEND || r.ranks > 1 || !strcmp(given.name, "init")
+                         ? perf_report_end(&r)
+                         : TOOL_USAGE;
     perf_must(NULL, "hk_comm_destroy", hk_comm_destroy(r.comm));
     if (given.cuda) perf_cuda_release(&r.gpus[r.rank]);
     free(r.gpus);

@@ -8,12 +8,9 @@
 #include "common/tool.h"
 #include "perf_cuda.h"
 
-typedef struct perf_op perf_op;
-
 typedef struct perf_options {
     const char *name;        /* as typed: an operation, "send_recv" or "init" */
-    const perf_op *op;       /* NULL for the latter two */
-    hk_tool_op is;           /* what the library says of it; all 0 for them */
+    hki_op op;               /* HKI_SEND for the latter two */
     int ranks;               /* -n; 0: join the job in the environment */
     size_t min, max;         /* bytes of the full vector */
     double factor;           /* from one size to the next */
@@ -69,14 +66,7 @@ typedef struct perf_case {
 /* One call. */
 typedef hk_status (*perf_call)(perf_case *);
 
-struct perf_op {
-    const char *name;
-    perf_call call;
-};
-
-extern const perf_op perf_ops[];
-extern const size_t perf_ops_n;
-const perf_op *perf_op_find(const char *name); /* NULL if there is none */
+extern const perf_call perf_calls[HKI_OPS]; /* of the collectives */
 /* Times and verifies o->op at every size. */
 void perf_collective(perf_run *);
 

@@ -82,8 +82,7 @@ static double combine_two_floats(hk_redop op, double a, double b)
 /* Returns how many ranks contribute to this rank's result. */
 static int reduced_ranks(const perf_run *r)
 {
-    const int reduces = r->o->is.reduces;
-    return reduces > HK_TOOL_ALL ? r->rank + (reduces == HK_TOOL_INCLUSIVE) : r->ranks;
+    return (int)hki_reduced_ranks(&(hki_call){.op = r->o->op, .ranks = r->ranks, .rank = r->rank});
 }
 
 static uint64_t combine_integers(const perf_run *r, size_t i)

@@ -3,6 +3,8 @@
  * the root. */
 #include "perf.h"
 
+#include "inspect/choice.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -38,48 +40,23 @@ DEFINE(scatter_v, c->counts, NULL, c->recv, c->counts[c->run->rank], o->dtype, R
 
 static hk_status barrier(perf_case *c) { return hk_barrier(c->run->comm, NULL, NULL); }
 
-/* Every operation that the library has. */
-const perf_op perf_ops[] = {
-    {"all_reduce", all_reduce},
-    {"all_gather", all_gather},
-    {"reduce_scatter", reduce_scatter},
-    {"broadcast", broadcast},
-    {"reduce", reduce},
-    {"gather", gather},
-    {"scatter", scatter},
-    {"all_to_all", all_to_all},
-    {"all_gather_v", all_gather_v},
-    {"reduce_scatter_v", reduce_scatter_v},
-    {"all_to_all_v", all_to_all_v},
-    {"gather_v", gather_v},
-    {"scatter_v", scatter_v},
-    {"barrier", barrier},
-    {"scan", scan},
-    {"exscan", exscan},
-};
-const size_t perf_ops_n = sizeof perf_ops / sizeof *perf_ops;
+#define ROW(NAME, name, ...) [HKI_##NAME] = (name),
+const perf_call perf_calls[HKI_OPS] = {HKI_OPERATIONS(ROW)};
+#undef ROW
 
-const perf_op *perf_op_find(const char *name)
-{
-    for (size_t i = 0; i < perf_ops_n; i++)
-        if (!strcmp(perf_ops[i].name, name)) return &perf_ops[i];
-    return NULL;
-}
-
-static bool moves_nothing(const hk_tool_op *op) { return op->in.holds == HK_TOOL_NOTHING; }
 /* Is the full vector made of one block for each rank? */
-static bool split(const hk_tool_op *op)
+static bool split(hki_op op)
 {
-    return op->in.holds == HK_TOOL_BLOCKS || op->out.holds == HK_TOOL_BLOCKS;
+    return hki_ops[op].in.is == HKI_BLOCKS || hki_ops[op].out.is == HKI_BLOCKS;
 }
 
 /* nccl-tests' factors: what makes busbw comparable over operations and ranks. */
-static double perf_bus_factor(const hk_tool_op *op, int ranks)
+static double perf_bus_factor(hki_op op, int ranks)
 {
     const double others = (double)(ranks - 1) / ranks;
-    if (moves_nothing(op)) return 0;
+    if (!hki_op_moves(op)) return 0;
     if (split(op)) return others;
-    return op->reduces == HK_TOOL_ALL && !op->rooted ? 2 * others : 1;
+    return hki_ops[op].reduces == HKI_ALL_RANKS && !hki_op_rooted(op) ? 2 * others : 1;
 }
 
 /* ---- Blocks: those of vector variants have 1, 2, 3 ... parts of the vector, and the last one the
@@ -89,10 +66,10 @@ static double perf_bus_factor(const hk_tool_op *op, int ranks)
  * that what two ranks send each other is equally long. */
 static size_t length(const perf_case *c, int rank, int b)
 {
-    const hk_tool_op *op = &c->run->o->is;
+    const hki_op op = c->run->o->op;
     const int P = c->run->ranks;
-    const bool own = op->in.holds == HK_TOOL_BLOCKS && op->out.holds == HK_TOOL_BLOCKS;
-    if (!op->has_counts) return c->count;
+    const bool own = hki_ops[op].in.is == HKI_BLOCKS && hki_ops[op].out.is == HKI_BLOCKS;
+    if (!hki_op_has_counts(op)) return c->count;
     const size_t parts = (size_t)P * (size_t)(P + 1) / 2;
     const int k = own ? (rank + b) % P : b;
     return c->count / parts * (size_t)(k + 1) + (k == P - 1 ? c->count % parts : 0);
@@ -109,11 +86,11 @@ static size_t start(const perf_case *c, int rank, int b)
 
 /* ---- Buffers */
 
-static bool sends(const perf_run *r) { return !r->o->is.in.on_root || r->rank == ROOT; }
+static bool sends(const perf_run *r) { return !hki_ops[r->o->op].in.on_root || r->rank == ROOT; }
 static bool receives(const perf_run *r)
 {
-    if (r->o->is.reduces == HK_TOOL_EXCLUSIVE) return r->rank > 0;
-    return !r->o->is.out.on_root || r->rank == ROOT;
+    if (hki_ops[r->o->op].reduces == HKI_EXCLUSIVE) return r->rank > 0;
+    return !hki_ops[r->o->op].out.on_root || r->rank == ROOT;
 }
 
 /* In place one side is the other, or this rank's block of it where that side holds all blocks. */
@@ -126,16 +103,16 @@ static void place(perf_case *c)
     c->recv = c->memory[1].data;
     if (!o->in_place) return;
     c->recv = c->memory[0].data;
-    if (o->is.out.holds == HK_TOOL_BLOCKS && receives(c->run)) c->send = (char *)c->recv + own;
-    if (o->is.in.holds == HK_TOOL_BLOCKS && sends(c->run)) c->recv = (char *)c->send + own;
+    if (hki_ops[o->op].out.is == HKI_BLOCKS && receives(c->run)) c->send = (char *)c->recv + own;
+    if (hki_ops[o->op].in.is == HKI_BLOCKS && sends(c->run)) c->recv = (char *)c->send + own;
 }
 
 /* Elements of this rank's input. */
 static size_t input(const perf_case *c)
 {
     const perf_run *r = c->run;
-    if (r->o->is.in.holds == HK_TOOL_BLOCKS) return start(c, r->rank, r->ranks);
-    return r->o->is.in.holds == HK_TOOL_BLOCK ? length(c, r->rank, r->rank) : c->count;
+    if (hki_ops[r->o->op].in.is == HKI_BLOCKS) return start(c, r->rank, r->ranks);
+    return hki_ops[r->o->op].in.is == HKI_BLOCK ? length(c, r->rank, r->rank) : c->count;
 }
 
 /* Writes the input again, quickly, as all ranks shall begin the next call together. For the same
@@ -169,14 +146,14 @@ static void fill(perf_case *c)
 static uint64_t wrong_here(const perf_case *c)
 {
     const perf_run *r = c->run;
-    const hk_tool_op *op = &r->o->is;
-    const bool divides = op->in.holds == HK_TOOL_BLOCKS;
-    if (moves_nothing(op) || !receives(r)) return 0;
+    const hki_op op = r->o->op;
+    const bool divides = hki_ops[op].in.is == HKI_BLOCKS;
+    if (!hki_op_moves(op) || !receives(r)) return 0;
     const perf_buffer *result = &c->memory[r->o->in_place ? 0 : 1];
     const char *at = on_host(result, c->recv);
     perf_download(result);
-    if (op->out.holds != HK_TOOL_BLOCKS)
-        return perf_wrong(r, at, op->reduces ? PERF_REDUCED : ROOT,
+    if (hki_ops[op].out.is != HKI_BLOCKS)
+        return perf_wrong(r, at, hki_ops[op].reduces ? PERF_REDUCED : ROOT,
                           divides ? start(c, ROOT, r->rank) : 0,
                           divides ? length(c, ROOT, r->rank) : c->count);
     uint64_t wrong = 0;
@@ -191,7 +168,7 @@ static uint64_t wrong_here(const perf_case *c)
 static uint64_t verify(perf_case *c)
 {
     fill(c);
-    perf_must(c->run->comm, c->run->o->op->name, c->run->o->op->call(c));
+    perf_must(c->run->comm, c->run->o->name, perf_calls[c->run->o->op](c));
     return wrong_here(c);
 }
 
@@ -199,14 +176,14 @@ static uint64_t verify(perf_case *c)
 
 static void one_size(perf_run *r, size_t bytes)
 {
-    const perf_op *op = r->o->op;
+    const hki_op op = r->o->op;
     const size_t size = hk_dtype_size(r->o->dtype),
-                 blocks = split(&r->o->is) && !r->o->is.has_counts ? (size_t)r->ranks : 1,
+                 blocks = split(op) && !hki_op_has_counts(op) ? (size_t)r->ranks : 1,
                  fits = bytes / blocks / size;
     perf_case c = {.run = r,
-                   .count = moves_nothing(&r->o->is) ? 0
-                            : fits                   ? fits
-                                                     : 1,
+                   .count = !hki_op_moves(op) ? 0
+                            : fits            ? fits
+                                              : 1,
                    .refresh = r->o->fresh ? refresh : NULL};
     perf_result result = {.bytes = bytes,
                           .count = c.count,
@@ -223,17 +200,17 @@ static void one_size(perf_run *r, size_t bytes)
     for (int k = 0; k < VERIFIED_CALLS; k++)
         wrong += verify(&c);
     fill(&c);
-    perf_time(r, op->call, &c, 1, &result);
+    perf_time(r, perf_calls[op], &c, 1, &result);
     if (!r->o->in_place) wrong += wrong_here(&c); /* the timed calls gave that */
     result.wrong = perf_sum(r, wrong + verify(&c));
     result.calls += VERIFIED_CALLS + 1;
     /* The first calls may have changed both answers, by a link probe. A call on GPU memory runs in
      * chunks, to which neither answer for the whole size applies. */
     if (!r->o->cuda) {
-        result.algorithm = hk_tool_algorithm(r->comm, op->name, c.count, r->o->dtype, r->o->redop,
-                                             r->o->options.wire);
-        result.predicted_us = hk_tool_predicted(r->comm, op->name, c.count, r->o->dtype,
-                                                r->o->redop, r->o->options.wire);
+        const hki_choice choice = hki_choice_of(r->comm, op, c.count, r->o->dtype, r->o->redop,
+                                                r->o->options.wire);
+        result.algorithm = choice.algo ? choice.algo->name : NULL;
+        result.predicted_us = hki_choice_predict_us(r->comm, choice);
     }
     for (int k = 0; k < 2; k++)
         perf_memory_free(r, &c.memory[k]);
@@ -244,9 +221,9 @@ static void one_size(perf_run *r, size_t bytes)
 void perf_collective(perf_run *r)
 {
     const perf_options *o = r->o;
-    r->bus_factor = perf_bus_factor(&o->is, r->ranks);
+    r->bus_factor = perf_bus_factor(o->op, r->ranks);
     perf_report_begin(r);
-    if (moves_nothing(&o->is)) return one_size(r, 0);
+    if (!hki_op_moves(o->op)) return one_size(r, 0);
     for (size_t bytes = o->min; bytes <= o->max; bytes = perf_next(o, bytes))
         one_size(r, bytes);
 }

@@ -43,7 +43,7 @@ void perf_report_begin(const perf_run *r)
     }
     printf("# %s, %s buffers; algbw = full vector / p50, busbw = algbw * %g\n#\n",
            o->in_place ? "in place" : "out of place", allocator_of(o), r->bus_factor);
-    if (o->is.has_counts)
+    if (hki_op_has_counts(o->op))
         puts("# the blocks have 1, 2, 3 ... parts of the vector, and the last one the rest");
     if (o->matrix) return;
     printf("# %10s  %15s  %5s  %5s  %4s  %10s %10s %10s  %11s  %11s  %6s  %13s  %s\n", "size(B)",
@@ -68,8 +68,8 @@ void perf_report_row(perf_run *r, const perf_result *x)
         return;
     }
     const double bw = perf_algbw(x);
-    const char *redop = o->is.reduces ? hk_redop_name(o->redop) : "none",
-               *root = o->is.rooted ? "0" : "-1";
+    const char *redop = hki_op_reduces(o->op) ? hk_redop_name(o->redop) : "none",
+               *root = hki_op_rooted(o->op) ? "0" : "-1";
     printf("  %10zu  %15zu  %5s  %5s  %4s  ", x->bytes, x->count, hk_dtype_name(o->dtype), redop,
            root);
     printf("%10.2f %10.2f %10.2f  %11.3f  %11.3f  %6llu  %13.2f  %s\n", x->p50_us, x->p99_us,

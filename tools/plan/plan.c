@@ -3,59 +3,49 @@
 #include "plan_cost.h"
 
 #include "common/output.h"
+#include "inspect/holds.h"
 
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-static plan_options given = {
-    .call = {.dtype = HK_F32, .redop = HK_SUM}, .rank = HK_TOOL_ALL_RANKS, .depth = 2};
+static plan_options given = {.rank = HKI_EVERY_RANK, .depth = 2};
 static const char *words[2]; /* OP and ALGO, or FILE */
 
 /* ---- Command line */
-
-/* Ends the process with the list of names if text is none of them. */
-static void take_name(struct argp_state *state, plan_options *o, const char *text)
-{
-    const char *names[64];
-    if (!o->op.name) {
-        tool_take_op(state, text, &o->op);
-        o->call.op = o->op.name;
-    } else {
-        const size_t n = tool_algos(o->op.name, names);
-        o->call.algorithm = names[tool_word(state, "algorithm", text, names, n)];
-    }
-}
 
 static void check(struct argp_state *state)
 {
     plan_options *o = &given;
     const unsigned n = state->arg_num;
-    const char *names[64];
+    hki_call *call = &plan_given.call;
     const bool looks = o->check || o->cost || o->showing;
-    hk_tool_op op;
     if (!o->nranks) o->ranks[o->nranks++] = 4;
-    o->call.ranks = o->ranks[0];
     if (!n) argp_error(state, "no operation: try `hocket plan all_reduce ring --ranks 4`");
-    if (n == 1 && looks && !o->compare && !tool_op(words[0], &op)) {
-        if (plan_sites.text) argp_error(state, "a file states its own sites: leave out --sites");
+    if (n == 1 && looks && !o->compare && !tool_op(words[0], &call->op)) {
+        if (plan_given.sites) argp_error(state, "a file states its own sites: leave out --sites");
         o->file = words[0];
         return;
     }
-    for (unsigned i = 0; i < n; i++)
-        take_name(state, o, words[i]);
-    if (o->round_robin && !o->per_host) argp_error(state, "--dealt needs --ranks-per-host");
-    plan_place(state, &o->call, (plan_placement){o->per_host, o->round_robin, o->compare});
-    plan_place_sites(state, &o->call);
+    call->op = tool_take_op(state, words[0], true);
+    if (n > 1 || !o->compare)
+        o->algo = tool_take_algo(state, "algorithm", n > 1 ? words[1] : "is missing", call->op);
+    if (plan_given.round_robin && !plan_given.per_host)
+        argp_error(state, "--dealt needs --ranks-per-host");
+    /* --compare places each number of ranks again, so any error must show here. */
+    for (size_t i = o->nranks; i-- > 0;) {
+        if (i && plan_given.per_host && o->ranks[i] % plan_given.per_host) continue;
+        call->ranks = o->ranks[i];
+        plan_place(state);
+        plan_layout(state);
+    }
     if (o->compare && (n > 1 || looks))
         argp_error(state, "--compare is for an operation alone: hocket plan OP --compare");
-    if (!o->compare && n == 1)
-        tool_word(state, "algorithm", "is missing", names, tool_algos(o->op.name, names));
     if (!o->compare && (o->nranks > 1 || o->nbytes > 1))
         argp_error(state, "lists of --ranks and --bytes are for --compare");
-    if (o->rank != HK_TOOL_ALL_RANKS && looks)
+    if (o->rank != HKI_EVERY_RANK && looks)
         argp_error(state, "--check, --cost and --show need all ranks: leave out --rank");
-    if (o->rank != HK_TOOL_ALL_RANKS && o->rank >= o->ranks[0])
+    if (o->rank != HKI_EVERY_RANK && o->rank >= o->ranks[0])
         argp_error(state, "no rank %u of %u", o->rank, o->ranks[0]);
     if (o->counted && o->nbytes) argp_error(state, "--count or --bytes, not both");
     if (o->compare && !o->counted && !o->nbytes) {
@@ -84,12 +74,10 @@ static void take_bytes(struct argp_state *state, char *text)
 
 static void take_hosts(struct argp_state *state, char *text)
 {
-    given.call.hosts = text;
-    given.ranks[0] = plan_hosts(state, text);
+    plan_take_hosts(state, text);
+    given.ranks[0] = plan_given.call.ranks;
     given.nranks = 1;
 }
-
-static void take_in_place(struct argp_state *state, char *text) { given.call.in_place = 1; }
 
 static const tool_option options[] = {
     {"ranks", "N", 1, "number of ranks (4); with --compare a list such as 8,64,512",
@@ -102,22 +90,25 @@ static const tool_option options[] = {
     {"bytes", "B", 1,
      "bytes of the full vector instead of --count, such as 64K; with --compare a list",
      .parse = take_bytes},
-    {"dtype", "TYPE", 1, "<types> (f32)", .dtype = &given.call.dtype},
-    {"redop", "OP", 1, "<reductions> (sum)", .redop = &given.call.redop},
-    {"root", "R", 1, "root of rooted operations (0)", .number = &given.call.root, .high = 4095},
-    {"hosts", "HOSTS", 1, PLAN_HOSTS_HELP, .parse = take_hosts},
-    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &given.per_host, .low = 1,
+    {"dtype", "TYPE", 1, "<types> (f32)", .dtype = &plan_given.call.dtype},
+    {"redop", "OP", 1, "<reductions> (sum)", .redop = &plan_given.call.redop},
+    {"root", "R", 1, "root of rooted operations (0)", .number = &plan_given.call.root,
+     .high = 4095},
+    PLAN_HOSTS_OPTION(take_hosts),
+    {"ranks-per-host", "N", 1, PLAN_PER_HOST_HELP, .number = &plan_given.per_host, .low = 1,
      .high = 4096},
     {"per-host", .flags = OPTION_ALIAS},
-    {"dealt", NULL, 1, "with --ranks-per-host: round-robin placement", .flag = &given.round_robin},
+    {"dealt", NULL, 1, "with --ranks-per-host: round-robin placement",
+     .flag = &plan_given.round_robin},
     PLAN_SITE_OPTIONS(1),
     {"rates", "RATES", 1,
      "how fast the link of each host is, in any unit, such as 1,1,1,0.1 (all alike)",
-     .text = &given.call.rates},
+     .text = &plan_given.links},
     {"wire", "FORMAT", 1,
      "compress inter-host traffic (`hocket info wire`); without --hosts each rank is one",
-     .wire = &given.call.wire},
-    {"in-place", NULL, 1, "send and receive buffers are the same", .parse = take_in_place},
+     .wire = &plan_given.call.codec},
+    {"in-place", NULL, 1, "send and receive buffers are the same",
+     .flag = &plan_given.call.in_place},
     {"check", NULL, 2,
      "prove that the plans of all ranks are right, or print what is wrong (exit code 1)",
      .flag = &given.check},
@@ -137,49 +128,74 @@ static const tool_option options[] = {
 
 /* ---- Plans */
 
-static hk_tool_plans *plans_of(plan_options *o)
+static hki_plans *plans_of(const plan_options *o)
 {
     char error[HK_TOOL_TEXT];
     if (o->file) return plan_read(o->file);
-    const bool look = o->check || o->cost || o->showing;
-    hk_tool_plans *plans = hk_tool_plans_build(&o->call, look ? HK_TOOL_ALL_RANKS : o->rank, error);
+    hki_call call = plan_given.call;
+    const size_t bytes = o->nbytes ? o->bytes[0] : 250 * hk_dtype_size(call.dtype) * call.ranks;
+    call.count = o->counted ? o->count : plan_count(&call, bytes);
+    hki_plans *plans = hki_plans_build(o->algo, call, o->rank, error);
     if (!plans) tool_fail(TOOL_USAGE, "%s", error);
     return plans;
 }
 
-static void print(const plan_options *o, const hk_tool_plans *plans, uint32_t ranks)
+static void print(const plan_options *o, const hki_plans *plans)
 {
-    const size_t width = o->chunk / hk_dtype_size(o->call.dtype),
+    const size_t width = o->chunk / hk_dtype_size(plan_given.call.dtype),
                  chunk = o->chunk && !width ? 1 : width;
-    for (uint32_t r = 0; r < ranks; r++) {
-        if (o->rank != HK_TOOL_ALL_RANKS && r != o->rank) continue;
-        if (r && o->rank == HK_TOOL_ALL_RANKS) puts("");
-        plan_write(plans, r, chunk, o->depth, stdout);
+    if (o->rank != HKI_EVERY_RANK) return plan_write(plans->at[o->rank], chunk, o->depth);
+    for (uint32_t r = 0; r < plans->ranks; r++) {
+        if (r) puts("");
+        plan_write(plans->at[r], chunk, o->depth);
     }
-    if (o->rank == HK_TOOL_ALL_RANKS) printf(HK_TOOL_PLAN_FORMAT_LINE "%d\n", HK_TOOL_PLAN_FORMAT);
+    printf(HKI_TEXT_FORMAT_LINE "%d\n", HKI_TEXT_FORMAT);
 }
 
-static void print_proven(const hk_tool_call *call, const hk_tool_report *report, uint32_t steps)
+/* What the checker proves, in this order. */
+static const struct {
+    hki_property property;
+    const char *meaning;
+} properties[] = {
+    {HKI_CHECK_FORM,
+     "every step names blocks, ranks and tokens that exist; operands have the same shape"},
+    {HKI_CHECK_MESSAGES,
+     "each message is read exactly once, and both ends expect the same block lengths"},
+    {HKI_CHECK_HAZARDS, "steps that conflict have an order, and no step conflicts with itself"},
+    {HKI_CHECK_DEADLOCK, "no deadlock, with 2 or more slots for each rank"},
+    {HKI_CHECK_BUFFERS, "steps use only buffers that the rank has, write no input, and read "
+                        "nothing before it is written"},
+    {HKI_CHECK_RESULT,
+     "each output block contains the right input blocks, that of each rank exactly once"},
+    {HKI_CHECK_ASSOCIATION,
+     "all ranks combine the values in the same order, so they get the same bits"},
+    {HKI_CHECK_SCALE, "each result is scaled exactly once"},
+    {HKI_CHECK_ENCODING,
+     "between hosts each value is encoded once on its way into a result, and each "
+     "result once"},
+    {HKI_CHECK_BARRIER, "no rank returns before all ranks have called it"},
+};
+
+static void print_proven(const hki_plans *plans, const hki_check_report *report)
 {
-    hk_tool_property property;
-    printf("proven: %s by %s, %u ranks, up to %u steps a rank\n", call->op, call->algorithm,
-           call->ranks, steps);
-    for (size_t i = 0; hk_tool_property_at(i, &property); i++)
-        if (report->proven >> i & 1) printf("  %-12s %s\n", property.name, property.meaning);
-    if (report->slots)
-        printf("in list order it needs %u payload slots a rank\n", report->slots);
+    const hki_call *call = &plans->plans->call;
+    printf("proven: %s by %s, %u ranks, up to %u steps a rank\n", hki_op_name(call->op),
+           plans->plans->algorithm, call->ranks, hki_plans_steps(plans));
+    for (size_t i = 0; i < HKI_COUNT(properties); i++)
+        if (hki_property_applies(properties[i].property, call))
+            printf("  %-12s %s\n", hki_property_name(properties[i].property),
+                   properties[i].meaning);
+    if (report->inline_slots)
+        printf("in list order it needs %u payload slots a rank\n", report->inline_slots);
     else
         puts("in list order it gets stuck with any number of slots: for the event-driven executor "
              "only");
     if (report->by_reference)
         puts("a message may be passed by reference: sends that last until they are read make no "
              "circle");
-    if (report->rank_order && report->proven) {
-        hk_tool_op op;
-        if (tool_op(call->op, &op) && op.reduces)
-            printf("each result is %s in order\n",
-                   report->reduced_once ? "one reduction over all ranks" : "a tree over the ranks");
-    }
+    if (report->rank_order && hki_op_reduces(call->op))
+        printf("each result is %s in order\n",
+               report->roundings <= 1 ? "one reduction over all ranks" : "a tree over the ranks");
 }
 
 /* ---- Who holds what */
@@ -195,13 +211,14 @@ static const char *set_text(uint64_t set, char text[256])
     return set ? text : "-";
 }
 
-static int show(const plan_options *o, const hk_tool_plans *plans, const hk_tool_call *call,
-                uint32_t steps, uint32_t blocks)
+static int show(const plan_options *o, const hki_plans *plans)
 {
+    const hki_call *call = &plans->plans->call;
+    const uint32_t steps = hki_plans_steps(plans), blocks = plans->plans->blocks[HKI_OUT].n;
     char text[256];
     size_t width = 8;
     if (!blocks) {
-        fprintf(stderr, "hocket plan: --show: %s has no output to show\n", call->op);
+        fprintf(stderr, "hocket plan: --show: %s has no output to show\n", hki_op_name(call->op));
         return TOOL_USAGE;
     }
     if (call->ranks > 64) {
@@ -210,7 +227,7 @@ static int show(const plan_options *o, const hk_tool_plans *plans, const hk_tool
     }
     const size_t cells = (size_t)call->ranks * blocks;
     uint64_t *sets = tool_alloc(cells * sizeof *sets);
-    const hk_status status = hk_tool_plans_hold(plans, o->show, sets);
+    const hk_status status = hki_plan_holds(plans->at, plans->ranks, o->show, sets);
     if (status) {
         const char *why = status == HK_INVALID ? "in list order these plans get stuck"
                                                : hk_status_string(status);
@@ -221,7 +238,8 @@ static int show(const plan_options *o, const hk_tool_plans *plans, const hk_tool
     for (size_t i = 0; i < cells; i++)
         width = strlen(set_text(sets[i], text)) > width ? strlen(text) : width;
     printf("%s by %s, after step %u of %u: whose input is in each output block of each rank\n%10s",
-           call->op, call->algorithm, o->show < steps ? o->show : steps, steps, "");
+           hki_op_name(call->op), plans->plans->algorithm, o->show < steps ? o->show : steps, steps,
+           "");
     for (uint32_t b = 0; b < blocks; b++) {
         char name[32];
         snprintf(name, sizeof name, blocks > 1 ? "out[%u]" : "out", b);
@@ -244,30 +262,21 @@ static int show(const plan_options *o, const hk_tool_plans *plans, const hk_tool
 
 /* ---- */
 
-static int look(plan_options *o, hk_tool_plans *plans)
+static int look(const plan_options *o, hki_plans *plans)
 {
-    hk_tool_call call;
-    hk_tool_report report;
-    uint32_t steps, blocks;
-    int code = TOOL_OK;
-    const hk_tool_uplinks uplinks = plan_uplinks();
-    hk_tool_plans_set_uplinks(plans, &uplinks);
-    hk_tool_plans_shape(plans, &call, &steps, &blocks);
-    tool_op(call.op, &o->op);
     if (o->check || o->cost) {
-        hk_tool_plans_check(plans, &report);
-        if (report.status) {
-            fflush(stdout);
-            fprintf(stderr, "hocket plan: wrong: %s\n", report.finding);
-            return report.status == HK_INVALID ? TOOL_WRONG_DATA : TOOL_COMMUNICATOR;
+        hki_check_report report;
+        const hk_status status = hki_plans_check(plans, &report);
+        if (status) {
+            fprintf(stderr, "hocket plan: wrong: %s\n", report.text);
+            return status == HK_INVALID ? TOOL_WRONG_DATA : TOOL_COMMUNICATOR;
         }
-        if (o->check) print_proven(&call, &report, steps);
+        if (o->check) print_proven(plans, &report);
         if (o->check && o->cost) puts("");
-        if (o->cost) plan_print_cost(o, plans, &call, &report.cost);
+        if (o->cost) plan_print_cost(plans, &report);
+        if (o->showing) puts("");
     }
-    if (o->showing && (o->check || o->cost)) puts("");
-    if (o->showing) code = show(o, plans, &call, steps, blocks);
-    return code;
+    return o->showing ? show(o, plans) : TOOL_OK;
 }
 
 static const char doc[] =
@@ -287,30 +296,22 @@ static int run(int argc, char **argv)
 {
     tool_syntax syntax = {.options = options,
                           .children = plan_rate_options,
-                          .child_input = &given.rates,
                           .argument = take_word,
                           .check = check,
                           .args_doc = "OP ALGO\nOP --compare\nFILE --check",
                           .doc = doc};
-    tool_parse_syntax(&syntax, argc, argv, 0);
+    plan_parse(&syntax, argc, argv, 0);
     if (given.compare) {
         plan_compare(&given);
         return TOOL_OK;
     }
-    if (!given.file) {
-        const size_t each = 250 * hk_dtype_size(given.call.dtype);
-        given.call.count = given.counted
-                               ? given.count
-                               : plan_count(&given.op, given.call.dtype, given.ranks[0],
-                                            given.nbytes ? given.bytes[0] : each * given.ranks[0]);
-    }
-    hk_tool_plans *plans = plans_of(&given);
+    hki_plans *plans = plans_of(&given);
     int code = TOOL_OK;
     if (given.check || given.cost || given.showing)
         code = look(&given, plans);
     else
-        print(&given, plans, given.call.ranks);
-    hk_tool_plans_free(plans);
+        print(&given, plans);
+    hki_plans_free(plans);
     return code;
 }
 

@@ -7,20 +7,15 @@
 #include <string.h>
 
 typedef struct sim_options {
-    hk_tool_op op;
-    const char *algorithm; /* NULL: all */
+    const hki_algo *algo; /* NULL: all */
     uint32_t ranks[PLAN_LIST];
     size_t bytes[PLAN_LIST], nranks, nbytes;
-    hk_tool_cluster cluster;
-    hk_tool_locality locality;
+    hki_cluster cluster;
     bool svg;
 } sim_options;
 
-static sim_options given = {.ranks = {1024},
-                            .nranks = 1,
-                            .bytes = {1 << 10, 64 << 10, 1 << 20, 64 << 20},
-                            .nbytes = 4,
-                            .cluster = {.ranks_per_host = 1}};
+static sim_options given = {
+    .ranks = {1024}, .nranks = 1, .bytes = {1 << 10, 64 << 10, 1 << 20, 64 << 20}, .nbytes = 4};
 
 /* ---- Command line */
 
@@ -40,15 +35,14 @@ static uint32_t some(struct argp_state *state, const char *option, char *text,
 
 static void take_network(struct argp_state *state, char *text)
 {
-    hk_tool_cluster *c = &given.cluster;
+    hki_cluster *c = &given.cluster;
     char copy[128], *rest = copy;
     uint64_t hosts = 0, uplinks = 0;
     c->hosts_per_switch = c->uplinks = 0;
     if (hki_name_is(text, "star")) return;
     snprintf(copy, sizeof copy, "%s", text);
     const char *shape = strsep(&rest, ":"), *size = strsep(&rest, ":");
-    if (!hki_name_is(shape, "fat-tree") || !size ||
-        !hki_parse_integer(size, 2, UINT32_MAX, &hosts) ||
+    if (!hki_name_is(shape, "fat-tree") || !size || !hki_parse_integer(size, 2, 1 << 16, &hosts) ||
         !hki_parse_integer(rest && *rest ? rest : size, 1, hosts, &uplinks))
         argp_error(state, "--network %s: give star, fat-tree:32 or fat-tree:32:8", text);
     c->hosts_per_switch = (uint32_t)hosts;
@@ -57,34 +51,26 @@ static void take_network(struct argp_state *state, char *text)
 
 static void take_word(struct argp_state *state, char *text)
 {
-    sim_options *o = &given;
-    const char *names[64];
-    hk_tool_op op;
-    size_t n = 0;
-    if (!o->op.name) {
-        for (size_t i = 0; n < 64 && hk_tool_op_at(i, &op); i++)
-            if (op.collective && !op.has_counts) names[n++] = op.name;
-        tool_op(names[tool_word(state, "operation", text, names, n)], &o->op);
-        return;
-    }
-    if (o->algorithm) argp_error(state, "only an operation and an algorithm: remove '%s'", text);
-    n = tool_algos(o->op.name, names);
-    o->algorithm = names[tool_word(state, "algorithm", text, names, n)];
+    if (state->arg_num > 1)
+        argp_error(state, "only an operation and an algorithm: remove '%s'", text);
+    if (state->arg_num)
+        given.algo = tool_take_algo(state, "algorithm", text, plan_given.call.op);
+    else
+        plan_given.call.op = tool_take_op(state, text, false);
 }
 
 static void check(struct argp_state *state)
 {
     const sim_options *o = &given;
-    const uint32_t q = o->cluster.ranks_per_host;
-    if (!o->op.name) argp_error(state, "no operation: try `hocket sim all_reduce --ranks 4096`");
-    if (!plan_sites.text) plan_place_sites(state, &(hk_tool_call){0});
-    given.locality.sites = plan_sites.text;
-    given.locality.uplinks = plan_uplinks();
+    const uint32_t q = plan_given.per_host;
+    if (!state->arg_num)
+        argp_error(state, "no operation: try `hocket sim all_reduce --ranks 4096`");
+    if (!plan_given.sites) plan_layout(state); /* refuses the other site options */
     if (o->svg && o->nranks > 1) argp_error(state, "--svg is for one number of ranks");
     for (size_t i = 0; i < o->nranks; i++)
         if (o->ranks[i] % q)
             argp_error(state, "%u ranks cannot be divided into hosts of %u", o->ranks[i], q);
-    if (o->locality.ranks_per_numa > q || o->locality.ranks_per_l3 > q)
+    if (plan_given.per_numa > q || plan_given.per_l3 > q)
         argp_error(
             state,
             "--ranks-per-numa and --ranks-per-l3 cannot exceed --ranks-per-host, which is %u", q);
@@ -100,45 +86,40 @@ static void take_bytes(struct argp_state *state, char *text)
     given.nbytes = plan_size_list(state, text, given.bytes);
 }
 
-static void take_link_rate(struct argp_state *state, char *text)
-{
-    given.cluster.rates.link_gb_per_s = (double)tool_rate(state, "--link-rate", text) / 1e9;
-}
-
 static void take_slow(struct argp_state *state, char *text)
 {
-    hk_tool_cluster *c = &given.cluster;
-    c->slow_hosts = some(state, "--slow", text, tool_gb_per_s, &c->slow_gb_per_s);
+    hki_cluster *c = &given.cluster;
+    double gb_per_s = 0;
+    c->slow_hosts = some(state, "--slow", text, tool_gb_per_s, &gb_per_s);
+    c->slow_ps = tool_byte_ps(gb_per_s);
 }
 
 static void take_late(struct argp_state *state, char *text)
 {
-    hk_tool_cluster *c = &given.cluster;
+    hki_cluster *c = &given.cluster;
     c->late_ranks = some(state, "--late", text, tool_microseconds, &c->late_us);
 }
 
 static const tool_option options[] = {
     {"ranks", "N,...", 1, "numbers of ranks, up to 1048576 (1024)", .parse = take_ranks},
-    {"ranks-per-host", "N", 1, "consecutive ranks on each host (1)",
-     .number = &given.cluster.ranks_per_host, .low = 1, .high = 1024},
-    {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &given.locality.ranks_per_numa, .low = 1,
+    {"ranks-per-host", "N", 1, "consecutive ranks on each host (1)", .number = &plan_given.per_host,
+     .low = 1, .high = 1024},
+    {"ranks-per-numa", "N", 1, PLAN_NUMA_HELP, .number = &plan_given.per_numa, .low = 1,
      .high = 1024},
-    {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &given.locality.ranks_per_l3, .low = 1,
-     .high = 1024},
+    {"ranks-per-l3", "N", 1, PLAN_L3_HELP, .number = &plan_given.per_l3, .low = 1, .high = 1024},
     {"bytes", "B,...", 1, "sizes of the full vector (1K,64K,1M,64M)", .parse = take_bytes},
     {"network", "SHAPE", 2,
      "star: one switch for all hosts (the default). fat-tree:32 has 32 hosts on each switch, and "
      "as many links up; fat-tree:32:8 has 8 links up",
      .parse = take_network},
     {"latency", "US", 2, "microseconds of a message between hosts (20)",
-     .microseconds = &given.cluster.rates.far.latency_us},
-    {"link-rate", "RATE", 2, "rate of each host's link (100gbit)", .parse = take_link_rate},
-    {"bandwidth", "GB/S", 2, "older form of --link-rate",
-     .gb_per_s = &given.cluster.rates.link_gb_per_s},
+     .ns = &plan_given.rates.far.latency_ns},
+    {"link-rate", "RATE", 2, "rate of each host's link (100gbit)", .parse = plan_take_link_rate},
+    {"bandwidth", "GB/S", 2, "older form of --link-rate", .byte_ps = &plan_given.rates.link_ps},
     {"message", "US", 2, "CPU time to send a message to another host, and to read one (10)",
-     .microseconds = &given.cluster.rates.far.message_us},
+     .ns = &plan_given.rates.far.message_ns},
     {"copy", "GB/S", 2, "how fast a CPU copies to the network (3.3)",
-     .gb_per_s = &given.cluster.rates.far.gb_per_s},
+     .byte_ps = &plan_given.rates.far.copy_ps},
     PLAN_SITE_OPTIONS(2),
     {"slow", "N:GB/S", 3, "the links of N hosts have another bandwidth", .parse = take_slow},
     {"late", "N:US", 3, "N ranks make the call so much later than the others", .parse = take_late},
@@ -148,30 +129,41 @@ static const tool_option options[] = {
 
 /* ---- Simulations */
 
+static const char *wrong_sites(const char *text, hki_layout *l)
+{
+    if (text && !hki_layout_read_sites(text, strlen(text), l))
+        return "sites are written 4+4, 0 1 0 1 or 4, and cover all hosts, of which 4096 are "
+               "possible";
+    return text && !l->sites ? "there must be two sites or more, and fewer than hosts" : NULL;
+}
+
 static void fill(const sim_options *o, uint32_t ranks, sim_table *t)
 {
-    hk_tool_algo a;
-    *t = (sim_table){.op = o->op.name, .ranks = ranks, .bytes = o->bytes, .nbytes = o->nbytes};
-    for (size_t i = 0; t->nrows < 32 && hk_tool_algo_at(i, &a); i++) {
-        if (strcmp(a.op, o->op.name) || (o->algorithm && strcmp(a.name, o->algorithm))) continue;
+    const plan_shared *in = &plan_given;
+    hki_call call = in->call;
+    hki_layout *layout = hki_simulate_layout(ranks, in->per_host, in->per_numa, in->per_l3);
+    const char *wrong = layout ? wrong_sites(in->sites, layout) : "out of memory";
+    if (!wrong) hki_estimate_latency(layout, &in->rates);
+    call.ranks = ranks;
+    call.layout = layout;
+    const size_t blocks = hki_ops[call.op].in.is == HKI_VECTOR ? 1 : ranks;
+    *t = (sim_table){.op = hki_op_name(call.op),
+                     .ranks = ranks,
+                     .bytes = o->bytes,
+                     .nbytes = o->nbytes};
+    HKI_EACH_ALGO (a, call.op) {
+        if (t->nrows == HKI_COUNT(t->rows) || (o->algo && a != o->algo)) continue;
         /* Their ranks are not alike, so they take long to simulate, and no job would use them. */
-        if (!o->algorithm && !o->locality.sites && a.by_site) continue;
+        if (!o->algo && !in->sites && a->traits & HKI_BY_SITE) continue;
         sim_row *row = &t->rows[t->nrows++];
-        row->algorithm = a.name;
-        for (size_t k = 0; k < o->nbytes; k++) {
-            const size_t blocks = o->op.in.holds == HK_TOOL_VECTOR ? 1 : ranks;
-            const hk_tool_call call = {.op = a.op,
-                                       .algorithm = a.name,
-                                       .ranks = ranks,
-                                       .count = o->bytes[k] / blocks / sizeof(float),
-                                       .dtype = HK_F32,
-                                       .redop = HK_SUM};
-            char error[HK_TOOL_TEXT];
-            const hk_status status = hk_tool_simulate_locality(
-                &call, &o->cluster, &o->locality, &row->at[k], &row->traffic[k], error);
-            if (status && !*row->error) snprintf(row->error, sizeof row->error, "%s", error);
+        *row = (sim_row){.algorithm = a->name, .why = wrong};
+        for (size_t k = 0; !wrong && k < o->nbytes; k++) {
+            const char *why;
+            call.count = o->bytes[k] / blocks / sizeof(float);
+            if (hki_simulate(a, call, &o->cluster, &row->at[k], &why) && !row->why) row->why = why;
         }
     }
+    hki_free(layout);
 }
 
 static const sim_row *fastest_of(const sim_table *t, size_t size)
@@ -194,11 +186,11 @@ static bool possible(const sim_table *t)
 
 /* ---- Tables */
 
-static const char *link_text(const hk_tool_link *l, char text[64])
+static const char *link_text(const hki_fabric_place *l, char text[64])
 {
     if (!l->level)
         snprintf(text, 64, "%s host %u", l->down ? "to" : "from", l->group);
-    else if (l->level == HK_TOOL_SITE_LEVEL)
+    else if (l->level == HKI_SITE_LEVEL)
         snprintf(text, 64, "%s site %u", l->down ? "to" : "from", l->group);
     else
         snprintf(text, 64, "%s of %s %u, number %u", l->down ? "downlink" : "uplink",
@@ -223,7 +215,7 @@ static void print_limits(const sim_table *t)
     for (size_t k = 0; k < t->nbytes; k++) {
         const sim_row *best = fastest_of(t, k);
         if (!best) continue;
-        const hk_tool_simulation *s = &best->at[k];
+        const hki_simulation *s = &best->at[k];
         printf("%-5s %s, %s: the busiest rank computes %.0f %% of it, the busiest link (%s) "
                "transfers %.0f %%\n",
                tool_size_text(t->bytes[k], size), best->algorithm, plan_time_text(s->us, time),
@@ -240,25 +232,18 @@ static void print_traffic(const sim_table *t, bool has_sites)
         const sim_row *best = fastest_of(t, k);
         if (!best) continue;
         snprintf(name, sizeof name, "%-5s %s", tool_size_text(t->bytes[k], size), best->algorithm);
-        plan_print_traffic(name, &best->traffic[k], has_sites);
+        plan_print_traffic(name, &best->at[k].traffic, has_sites);
     }
-}
-
-/* "all_reduce by ring: why" without the names, which stand in the table. */
-static const char *reason(const sim_row *row)
-{
-    const char *colon = strstr(row->error, ": ");
-    return colon ? colon + 2 : row->error;
 }
 
 /* Each once. */
 static void print_reasons(const sim_table *t)
 {
     for (size_t i = 0; i < t->nrows; i++) {
-        bool again = !*t->rows[i].error;
+        bool again = !t->rows[i].why;
         for (size_t j = 0; !again && j < i; j++)
-            again = !strcmp(reason(&t->rows[i]), reason(&t->rows[j]));
-        if (!again) printf("\n- : %s\n", reason(&t->rows[i]));
+            again = t->rows[j].why && !strcmp(t->rows[i].why, t->rows[j].why);
+        if (!again) printf("\n- : %s\n", t->rows[i].why);
     }
 }
 
@@ -277,8 +262,8 @@ static void print_table(const sim_options *o, const sim_table *t)
         puts("");
     }
     print_limits(t);
-    const hk_tool_locality *in = &o->locality;
-    if (in->ranks_per_numa || in->ranks_per_l3 || in->sites) print_traffic(t, in->sites != NULL);
+    const plan_shared *in = &plan_given;
+    if (in->per_numa || in->per_l3 || in->sites) print_traffic(t, in->sites != NULL);
     print_reasons(t);
 }
 
@@ -302,24 +287,25 @@ static void print_winners(const sim_table *t)
 
 static void print_cluster(const sim_options *o)
 {
-    const hk_tool_cluster *c = &o->cluster;
-    printf("%s, simulated: ", o->op.name);
+    const hki_cluster *c = &o->cluster;
+    printf("%s, simulated: ", hki_op_name(plan_given.call.op));
     if (o->nranks == 1) printf("%u ranks, ", o->ranks[0]);
-    printf("%u on each host, ", c->ranks_per_host);
-    if (o->locality.ranks_per_numa) printf("%u on each NUMA node, ", o->locality.ranks_per_numa);
-    if (o->locality.ranks_per_l3) printf("%u in each L3 group, ", o->locality.ranks_per_l3);
+    printf("%u on each host, ", plan_given.per_host);
+    if (plan_given.per_numa) printf("%u on each NUMA node, ", plan_given.per_numa);
+    if (plan_given.per_l3) printf("%u in each L3 group, ", plan_given.per_l3);
     if (c->hosts_per_switch)
         printf("a fat tree with %u hosts and %u uplinks on each switch\n", c->hosts_per_switch,
                c->uplinks);
     else
-        puts(o->locality.sites ? "one switch in each site" : "one switch");
-    printf(
-        "links of %g GB/s with %g us; a CPU takes %g us for a message to another host, and copies "
-        "it at %.2g GB/s\n",
-        c->rates.link_gb_per_s, c->rates.far.latency_us, c->rates.far.message_us,
-        c->rates.far.gb_per_s);
-    if (o->locality.sites) plan_print_uplinks(&c->rates);
-    if (c->slow_hosts) printf("%u hosts with links of %g GB/s\n", c->slow_hosts, c->slow_gb_per_s);
+        puts(plan_given.sites ? "one switch in each site" : "one switch");
+    printf("links of %.4g GB/s with %g us; a CPU takes %g us for a message to another host, and "
+           "copies "
+           "it at %.2g GB/s\n",
+           plan_gb_per_s(c->rates.link_ps), c->rates.far.latency_ns / 1e3,
+           c->rates.far.message_ns / 1e3, plan_gb_per_s(c->rates.far.copy_ps));
+    if (plan_given.sites) plan_print_uplinks();
+    if (c->slow_hosts)
+        printf("%u hosts with links of %.4g GB/s\n", c->slow_hosts, plan_gb_per_s(c->slow_ps));
     if (c->late_ranks) printf("%u ranks are %g us late\n", c->late_ranks, c->late_us);
     puts("");
 }
@@ -345,17 +331,19 @@ static int run(int argc, char **argv)
                           .check = check,
                           .args_doc = "OP [ALGO]",
                           .doc = doc};
-    hk_tool_rates_usual(&given.cluster.rates);
-    given.cluster.rates.link_gb_per_s = 12.5;
+    plan_given.per_host = 1;
+    plan_given.rates.link_ps = tool_byte_ps(12.5);
     int code = TOOL_OK;
-    tool_parse_syntax(&syntax, argc, argv, 0);
+    plan_parse(&syntax, argc, argv, 0);
+    given.cluster.rates = plan_given.rates;
     sim_table *t = tool_alloc(sizeof *t);
     if (!given.svg) print_cluster(&given);
     if (given.nranks > 1) print_sizes("  ranks", 23, &given);
     for (size_t i = 0; i < given.nranks; i++) {
         fill(&given, given.ranks[i], t);
         if (!possible(t)) {
-            fprintf(stderr, "hocket sim: %s\n", t->rows[0].error);
+            fprintf(stderr, "hocket sim: %s by %s: %s\n", t->op, t->rows[0].algorithm,
+                    t->rows[0].why ? t->rows[0].why : "it takes no time");
             code = TOOL_USAGE;
         } else if (given.svg)
             sim_draw(t);

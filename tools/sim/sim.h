@@ -5,12 +5,12 @@
 #define HOCKET_TOOL_SIM_H
 
 #include "common/plans.h"
+#include "inspect/simulate.h"
 
 typedef struct sim_row {
     const char *algorithm;
-    hk_tool_simulation at[PLAN_LIST]; /* by size; us is 0 where it is not possible */
-    char error[HK_TOOL_TEXT];         /* the first reason */
-    hk_tool_traffic traffic[PLAN_LIST];
+    hki_simulation at[PLAN_LIST]; /* by size; us is 0 where it is not possible */
+    const char *why;              /* the first reason, or NULL */
 } sim_row;
 
 /* All algorithms for one number of ranks. */

@@ -3,7 +3,7 @@
 #include "tune.h"
 
 #include "common/output.h"
-
+#include "inspect/choice.h"
 #include "perf/perf.h"
 
 #include <stdio.h>
@@ -27,22 +27,8 @@ enum { TIMES = sizeof ends / sizeof *ends };
 
 /* ---- Operations: f32, and rank 0 is the root */
 
-static const struct {
-    const char *name;
-    bool blocks; /* `count` is that of a rank's block */
-    /* Without the barriers some ranks would be many calls ahead, and what they do would not count.
-     */
-    bool barrier;
-} ops[] = {
-    {.name = "all_reduce"},
-    {.name = "all_gather", .blocks = true},
-    {.name = "reduce_scatter", .blocks = true},
-    {.name = "broadcast", .barrier = true},
-    {.name = "reduce", .barrier = true},
-    {.name = "all_to_all", .blocks = true},
-    {.name = "scan", .barrier = true},
-    {.name = "exscan", .barrier = true},
-};
+static const hki_op ops[] = {HKI_ALL_REDUCE, HKI_ALL_GATHER, HKI_REDUCE_SCATTER, HKI_BROADCAST,
+                             HKI_REDUCE,     HKI_ALL_TO_ALL, HKI_SCAN,           HKI_EXSCAN};
 enum { OPS = sizeof ops / sizeof *ops, CASES = OPS * SIZES };
 
 /* ---- A job */
@@ -105,7 +91,7 @@ static hk_comm *meet(const tune_job *j, size_t k)
     for (size_t op = 0; op < OPS; op++)
         if (k < j->algos[op])
             n += (size_t)snprintf(forced + n, sizeof forced - n, "%s%s:%s", n ? ";" : "",
-                                  ops[op].name, j->algo[op][k]);
+                                  hki_op_name(ops[op]), j->algo[op][k]);
     return tune_connect(n ? forced : NULL);
 }
 
@@ -126,7 +112,8 @@ hk_comm *tune_connect(const char *algorithms)
 /* As the call has it. */
 static size_t count_of(const tune_job *j, const tune_case *c)
 {
-    return c->bytes / sizeof(float) / (ops[c->op].blocks ? (size_t)j->ranks : 1);
+    return c->bytes / sizeof(float) /
+           (hki_ops[ops[c->op]].in.is == HKI_VECTOR ? 1 : (size_t)j->ranks);
 }
 
 /* Times the algorithms which[0..n) in turn. us[]: the median of a call, on the slowest rank. Each
@@ -135,7 +122,9 @@ static void time_in_turn(const tune_job *j, const tune_case *c, const size_t *wh
                          size_t rounds, size_t calls, double *us)
 {
     double times[ALGOS][ROUNDS];
-    const perf_op *op = perf_op_find(ops[c->op].name);
+    const hki_op op = ops[c->op];
+    /* Without barriers some ranks would be many calls ahead, and what they do would not count. */
+    const bool barrier = hki_op_rooted(op) || hki_op_scans(op);
     perf_run run = {.o = &(perf_options){.dtype = HK_F32, .redop = HK_SUM}};
     perf_case args = {.run = &run, .count = count_of(j, c), .send = j->send, .recv = j->recv};
     for (size_t k = 0; k < rounds; k++)
@@ -145,8 +134,8 @@ static void time_in_turn(const tune_job *j, const tune_case *c, const size_t *wh
             tune_must(comm, hk_barrier(comm, NULL, NULL));
             const uint64_t begin = tool_now_ns();
             for (size_t call = 0; call < calls; call++) {
-                tune_must(comm, op->call(&args));
-                if (ops[c->op].barrier) tune_must(comm, hk_barrier(comm, NULL, NULL));
+                tune_must(comm, perf_calls[op](&args));
+                if (barrier) tune_must(comm, hk_barrier(comm, NULL, NULL));
             }
             times[a][k] = (double)(tool_now_ns() - begin) / 1e3 / (double)calls;
         }
@@ -218,8 +207,8 @@ static void confirm(const tune_job *j, tune_case *c)
 /* The number of the built-in choice. */
 static size_t usual_of(const tune_job *j, const tune_case *c)
 {
-    const char *name = hk_tool_algorithm(j->comm, ops[c->op].name, count_of(j, c), HK_F32, HK_SUM,
-                                         NULL);
+    const char *name =
+        hki_choice_of(j->comm, ops[c->op], count_of(j, c), HK_F32, HK_SUM, NULL).algo->name;
     size_t k = 0;
     while (k < j->algos[c->op] && strcmp(j->algo[c->op][k], name))
         k++;
@@ -290,7 +279,7 @@ static size_t add_choice(const tune_job *j, const tune_case *c, hk_tool_tuned *c
                          .from = c->bytes > SMALLEST ? c->bytes / 2 + 1 : 0,
                          .to = c->bytes * 2};
     hk_tool_tuned *last = n ? &choices[n - 1] : &new;
-    snprintf(new.op, sizeof new.op, "%s", ops[c->op].name);
+    snprintf(new.op, sizeof new.op, "%s", hki_op_name(ops[c->op]));
     snprintf(new.algorithm, sizeof new.algorithm, "%s", j->algo[c->op][c->now]);
     if (last->to + 1 == new.from && !strcmp(last->op, new.op) &&
         !strcmp(last->algorithm, new.algorithm)) {
@@ -311,7 +300,7 @@ static bool report(const tune_job *j)
         for (size_t i = 0; i < j->n; i++) {
             const tune_case *c = &j->cases[i];
             if (c->op != op || c->now == c->before) continue;
-            printf("%5d  %-14s %5s  %-18s %9.2f  %-18s %9.2f\n", j->ranks, ops[op].name,
+            printf("%5d  %-14s %5s  %-18s %9.2f  %-18s %9.2f\n", j->ranks, hki_op_name(ops[op]),
                    tool_size_text(c->bytes, size), j->algo[op][c->before], c->before_us,
                    j->algo[op][c->now], c->now_us);
             n = add_choice(j, c, choices, n);
@@ -341,7 +330,6 @@ static size_t most_bytes_of(int ranks)
 int tune_rank(const tune_options *o)
 {
     static tune_job j;
-    hk_tool_algo a;
     j.o = o;
     j.begin_ns = tool_now_ns();
     setenv("HOCKET_TUNE", "off", 1);
@@ -351,12 +339,13 @@ int tune_rank(const tune_options *o)
     j.rank = hk_comm_rank(j.comm);
     j.ranks = hk_comm_ranks(j.comm);
     /* Without NUMA nodes or L3 groups, hierarchical algorithms repeat the flat ones. */
-    const char *large = hk_tool_algorithm(j.comm, "all_reduce", 1 << 24, HK_F32, HK_SUM, NULL);
-    const bool grouped = large && strstr(large, "hierarchical");
+    const hki_algo *large =
+        hki_choice_of(j.comm, HKI_ALL_REDUCE, 1 << 24, HK_F32, HK_SUM, NULL).algo;
+    const bool grouped = large && strstr(large->name, "hierarchical");
     for (size_t op = 0; op < OPS; op++)
-        for (size_t i = 0; hk_tool_algo_at(i, &a); i++)
-            if (!strcmp(a.op, ops[op].name) && (grouped || !a.by_host) && j.algos[op] < ALGOS)
-                j.algo[op][j.algos[op]++] = a.name;
+        HKI_EACH_ALGO (a, ops[op])
+            if ((grouped || !(a->traits & HKI_BY_HOST)) && j.algos[op] < ALGOS)
+                j.algo[op][j.algos[op]++] = a->name;
     const size_t most = most_bytes_of(j.ranks);
     j.send = tool_alloc(most);
     j.recv = tool_alloc(most);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The records of tuning and trace files, which the library and its tools share. Tools get them
- * through hocket/unstable/plan.h. May change with any release. */
+ * The records of tuning and trace files, which the library and its tools share. May change with
+ * any release. */
 #ifndef HOCKET_UNSTABLE_RECORDS_H
 #define HOCKET_UNSTABLE_RECORDS_H
 
@@ -66,7 +66,7 @@ typedef struct hk_tool_event {
     uint64_t started_ns; /* operation: its turn came; begin_ns: issued */
     uint64_t seq;        /* of an operation, or a call's; sent: messages */
     uint64_t bytes;      /* of an operation; sent: bytes */
-    uint32_t op, dtype;  /* operation: as hk_tool_op_at */
+    uint32_t op, dtype;  /* operation: a hki_op */
     int32_t root, status;
     char name[40]; /* span: the user's; call: which; operation: algorithm; sent: transport. UTF-8 is
                       not checked */

@@ -25,6 +25,10 @@ HK_API uint64_t hk_tool_available_bytes(void);
 /* Returns the choice that `text` spells for a variable with a fixed list of choices, or NULL. */
 HK_API const char *hk_tool_setting_choice(const char *variable, const char *text);
 
+/* Returns the codec that `wire` selects for `op` on this communicator, the same on all ranks. Or
+ * returns NULL, and sets `why` to a static text. */
+HK_API const char *hk_tool_codec(hk_comm *comm, const char *op, const char *wire, const char **why);
+
 #ifdef __cplusplus
 }
 #endif

@@ -1,21 +1,68 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Runs the predictor on resized shallow copies of plans. */
-#include "inspect/tool_plans.h"
+ * Chooses and predicts as a communicator with default settings would. */
+#include "inspect/plans.h"
+#include "tune/window.h"
 
-#include <hocket/unstable/estimate.h>
-
-static hki_rates keep_term(hki_rates v, hk_tool_term term)
+void hki_estimate_latency(hki_layout *l, const hki_rates *v)
 {
-    if (term == HK_TERM_ALL) return v;
-    if (term != HK_TERM_LATENCY) v.near.latency_ns = 0;
-    if (term != HK_TERM_MESSAGE) v.near.message_ns = v.far.message_ns = 0;
-    if (term != HK_TERM_COPY) v.near.copy_ps = v.far.copy_ps = 0;
-    if (term != HK_TERM_REMOTE_LATENCY) v.far.latency_ns = v.uplink.latency_ns = 0;
-    if (term != HK_TERM_LINK) v.link_ps = v.uplink.byte_ps = 0;
-    if (term != HK_TERM_REDUCE) v.reduce_ps = 0;
+    const size_t latency_ns = (size_t)v->far.latency_ns + v->uplink.latency_ns;
+    if (l->hosts < 2 || latency_ns < HKI_HIGH_LATENCY_NS) return;
+    l->latency_ns = (uint32_t)hki_min(latency_ns, UINT32_MAX);
+    l->slowest_rate = hki_link_mb_per_s(v);
+    for (uint32_t h = 0; l->rate && h < l->hosts; h++)
+        l->slowest_rate = (uint32_t)hki_min(l->slowest_rate, l->rate[h]);
+}
+
+static hki_where where_of(const hki_call *c, uint32_t cpus)
+{
+    const hki_layout *l = c->layout;
+    return hki_where_of(l && l->hosts > 1, cpus && (l ? l->most : c->ranks) > cpus);
+}
+
+const hki_algo *hki_estimate_choice(hki_call c, uint32_t cpus)
+{
+    char error[160];
+    const hki_algo *algo;
+    if (hki_plans_prepare(NULL, &c)) return NULL;
+    c.reference = hki_choose_reference(&c, where_of(&c, cpus), NULL, 0, false);
+    hki_choose(&c, where_of(&c, cpus), NULL, 0, false, &algo, error);
+    return algo;
+}
+
+uint32_t hki_estimate_slots(const hki_algo *algo, hki_call c, uint32_t cpus)
+{
+    const hki_where where = where_of(&c, cpus);
+    c.slots = HK_TOOL_USUAL_SLOTS;
+    if (hki_plans_prepare(algo, &c)) return c.slots;
+    return hki_window_slots(algo, &c, where, hki_usual_slot_bytes(where));
+}
+
+static size_t message_bytes_of(const hki_call *c, const hki_rates *v)
+{
+    const size_t slot = hki_usual_slot_bytes(where_of(c, v->cpus));
+    return hki_message_bytes(c, hki_link_mb_per_s(v),
+                             hki_window_slot_bytes(c->slots, HK_TOOL_USUAL_SLOTS, slot));
+}
+
+bool hki_estimate(const hki_plans *t, const hki_rates *v, hki_prediction *result)
+{
+    return hki_predict(t->at, t->ranks, message_bytes_of(&t->plans->call, v), v, result);
+}
+
+/* ---- By size and by term, on resized shallow copies of the plans */
+
+static hki_rates keep_term(hki_rates v, hki_term term)
+{
+    if (term == HKI_TERM_ALL) return v;
+    if (term != HKI_TERM_LATENCY) v.near.latency_ns = 0;
+    if (term != HKI_TERM_MESSAGE) v.near.message_ns = v.far.message_ns = 0;
+    if (term != HKI_TERM_COPY) v.near.copy_ps = v.far.copy_ps = 0;
+    if (term != HKI_TERM_REMOTE_LATENCY) v.far.latency_ns = v.uplink.latency_ns = 0;
+    if (term != HKI_TERM_LINK) v.link_ps = v.uplink.byte_ps = 0;
+    if (term != HKI_TERM_REDUCE) v.reduce_ps = 0;
     for (hki_level i = 0; i < HKI_LEVELS; i++) {
-        if (term != HK_TERM_LATENCY) v.level[i].latency_ns = 0;
-        if (term != HK_TERM_COPY) v.level[i].byte_ps = 0;
+        if (term != HKI_TERM_LATENCY) v.level[i].latency_ns = 0;
+        if (term != HKI_TERM_COPY) v.level[i].byte_ps = 0;
     }
     return v;
 }
@@ -27,7 +74,7 @@ static size_t scaled(size_t n, double factor)
 }
 
 /* Fills `copies`. Returns the storage of their block lengths, which the caller frees, or NULL. */
-static size_t *resize(const hk_tool_plans *t, size_t bytes, hki_plan *copies)
+static size_t *resize(const hki_plans *t, size_t bytes, hki_plan *copies)
 {
     size_t blocks = 0, longest = 0, vector = 1;
     for (uint32_t r = 0; r < t->ranks; r++) {
@@ -68,8 +115,7 @@ static hki_layout scale_links(hki_layout layout, uint32_t fastest_ps, uint32_t *
     return layout;
 }
 
-HK_API double hk_tool_plans_estimate(const hk_tool_plans *plans, const hk_tool_rates *rates,
-                                     size_t bytes, hk_tool_term term)
+double hki_estimate_us(const hki_plans *plans, const hki_rates *rates, size_t bytes, hki_term term)
 {
     if (!plans->deadlock_free) return -1;
     const uint32_t ranks = plans->ranks;
@@ -80,8 +126,8 @@ HK_API double hk_tool_plans_estimate(const hk_tool_plans *plans, const hk_tool_r
     double us = -1;
     if (lengths) {
         hki_call *call = &copies[0].call;
-        const hki_rates all = hki_tool_rates(rates, &plans->uplinks), kept = keep_term(all, term);
-        const size_t message_bytes = hki_tool_message_bytes(call, &all);
+        const hki_rates kept = keep_term(*rates, term);
+        const size_t message_bytes = message_bytes_of(call, rates);
         hki_layout layout;
         hki_prediction result;
         if (call->layout && call->layout->rate) {
