@@ -124,7 +124,7 @@ static void records(member *s)
             in[k] = 1000 * s->rank + k + round;
         const int stray = 100 * s->rank + round; /* in fields that are not the operation's */
         hk_call c = {sizeof c,      in,          out,     N,    HK_I32, HK_SUM, stray,
-                     HK_ALL_REDUCE, {round % 3}, s->comm, NULL, NULL};
+                     HK_ALL_REDUCE, round % 3, s->comm, NULL, NULL};
         OK(s, finish(hk_run(&c), &c));
         CHECK(s, !c.request);
         for (int k = 0; k < N; k++)

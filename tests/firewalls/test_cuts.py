@@ -24,12 +24,12 @@ STORE_PORT = 29500
 TIMEOUT_S = 20  # less than it takes a keepalive probe to find a cut
 SEEDS = int(os.environ.get("HOCKET_TEST_SEEDS", "200"))
 HANDSHAKE_READS = 8
-MARKER = b"cut this message"
+MARKER = b"cut this message" * 60  # encrypted, so a proxy knows it by its size
 SETTINGS = {
     "REPLACE": ["gloo", None],
     "THREADS": ["1", "4"],
     "SOCKETS": ["4", None],
-    "SECURITY": ["private", None, None],
+    "SECURITY": ["private", "off", None],
 }
 
 
@@ -93,7 +93,8 @@ class CuttingProxy(IdleProxy):
         with self._lock:
             self._reads += all(self._started)
             self._reads_of[pair] = self._reads_of.get(pair, 0) + 1
-            return self._cuts.pop(MARKER if MARKER in data else self._reads, None)
+            is_marker = all(self._started) and MARKER in self._cuts and len(data) > len(MARKER)
+            return self._cuts.pop(MARKER if is_marker else self._reads, None)
 
     def _cut(self, cut, source, target, pair):
         # A handshake that is silently dropped looks like a stopped peer.

@@ -103,8 +103,8 @@ def test_rank_0_admits_no_other_secret_where_it_has_connected(build, tmp_path):
             ranks.fork(lambda r=rank: join(torch, r, 10), with_secret(tmp_path / text, text))
         assert ranks.wait() == [1, 1]
         root, other = (process.output for process in ranks.processes)
-        assert "refused a process at 10.77.0.2: it has another secret" in root
-        assert "does not accept this one" in other
+        assert "refused a process at 10.77.0.2: it lacks this host's secret file" in root
+        assert "10.77.0.1 has another secret" in other
 
 
 @isolated

@@ -200,7 +200,7 @@ def test_a_wrong_secret_behind_a_sidecar_is_refused(build, tmp_path):
         secret.touch(0o600)
         secret.write_text("1" * 64 if rank else "0" * 64)
         if rank:
-            with pytest.raises(hocket.BootFailed, match="does not accept this one"):
+            with pytest.raises(hocket.BootFailed, match="has another secret"):
                 hocket.init()
             secret.write_text("0" * 64)
         hocket.init().destroy()
