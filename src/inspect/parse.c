@@ -295,7 +295,7 @@ static bool header(parser *c)
             if (!(call.codec = hki_codec_find(wire))) return bad(c, "no wire format '%s'", wire);
         } else if (hki_ops[call.op].in.is == HKI_VECTOR && take(c, "parts")) {
             if (!number32(c, "the number of parts", HKI_TEXT_BLOCKS, &call.parts)) return false;
-        } else if (take(c, "inline")) {
+        } else if (take(c, "inline")) { /* ignored: stored plans have it */
             if (!need(c, "slots") || !number32(c, "the number of slots", HKI_TEXT_STEPS, &slots))
                 return false;
         } else if (!need(c, "span") || !number32(c, "the span", HKI_TEXT_BLOCKS, &span)) {
@@ -306,7 +306,6 @@ static bool header(parser *c)
     if (call.ranks == 1 && hki_op_has_counts(call.op)) call.in_counts = call.out_counts = nothing;
     memcpy(c->p->name, name, sizeof name);
     hki_plan_begin(c->p, &call, c->p->name, span ? span : call.ranks);
-    c->p->inline_slots = slots;
     return c->p->status ? no_memory(c) : true;
 }
 

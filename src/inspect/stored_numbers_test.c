@@ -76,6 +76,7 @@ static const char *plan_error(const char *rest)
 
 static void plan_versions(void **state)
 {
+    assert_string_equal(plan_error(", inline slots 4\n"), "");
     assert_string_equal(
         plan_error(", per host 1 dealt\nwindows 2 of 2, depth 2\nout = fold(in), finish"), "");
     assert_string_equal(plan_error(", per host 0"),

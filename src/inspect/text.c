@@ -65,7 +65,6 @@ static void put_header(hki_writer *w, const hki_plan *p)
     if (c->codec) hki_append(w, ", wire %s", c->codec->name);
     if (in_parts(c)) hki_append(w, ", parts %u", c->parts);
     hki_append(w, ", span %u", p->span);
-    if (p->inline_slots) hki_append(w, ", inline slots %u", p->inline_slots);
     hki_append(w, "\n");
 }
 
@@ -246,8 +245,8 @@ bool hki_plan_equal(const hki_plan *a, const hki_plan *b)
     if (a->status || b->status || !same_call(&a->call, &b->call) ||
         strcmp(a->algorithm, b->algorithm))
         return false;
-    if (a->span != b->span || a->inline_slots != b->inline_slots || a->tokens != b->tokens ||
-        a->longest != b->longest || a->stage != b->stage)
+    if (a->span != b->span || a->tokens != b->tokens || a->longest != b->longest ||
+        a->stage != b->stage)
         return false;
     for (int buf = 0; buf < HKI_BUFS; buf++)
         if (!same_blocks(a, b, buf)) return false;

@@ -96,7 +96,6 @@ static void test_rare_things_read_back(void **state)
         hki_plan_scale(p);
         hki_plan_multicast(p, (const uint32_t[]){0}, 1, hki_out(&c));
         assert_int_equal(hki_plan_end(p), HK_OK);
-        p->inline_slots = 4;
         round_trip(p);
         hki_plan_fuse(p);
         round_trip(p);

@@ -100,9 +100,18 @@ bool hki_check_barrier(hki_graph *g)
     return true;
 }
 
+static bool all_are_read(hki_graph *g)
+{
+    for (uint32_t m = 0; m < g->nmsgs; m++)
+        if (g->msgs[m].to == HKI_NOBODY)
+            return hki_graph_blame_node(g, HKI_CHECK_MESSAGES, g->msgs[m].from,
+                                        "rank %u never reads it", g->msgs[m].dst);
+    return true;
+}
+
 static bool check(hki_graph *g, uint32_t slots)
 {
-    if (!hki_check_form(g) || !hki_graph_match(g) || !hki_check_hazards(g) ||
+    if (!hki_check_form(g) || !hki_graph_match(g) || !all_are_read(g) || !hki_check_hazards(g) ||
         !hki_graph_order(g, slots) || !hki_check_values(g))
         return false;
     if (g->plans[0]->call.op == HKI_BARRIER && !hki_check_barrier(g)) return false;
@@ -119,9 +128,7 @@ hk_status hki_check(hki_plan *const *plans, uint32_t ranks, uint32_t slots,
     hki_graph g = {.plans = plans, .ranks = ranks, .report = report};
     /* As many as the plans count on. A slot more never adds an edge: sends are in order, so waiting
      * for a later reading implies waiting for all before. */
-    if (check(&g, (uint32_t)hki_min(slots, hki_max(plans[0]->call.slots, 2))))
-        for (uint32_t r = 0; r < ranks; r++)
-            plans[r]->inline_slots = report->inline_slots;
+    check(&g, (uint32_t)hki_min(slots, hki_max(plans[0]->call.slots, 2)));
     hki_graph_free(&g);
     return g.status;
 }

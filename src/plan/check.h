@@ -53,7 +53,7 @@ typedef struct hki_check_report {
 /* plans[r] is rank r's for the same call, in full (after hki_plan_end; fused or not). slots:
  * payload slots of a source, 1 at least; executors have 2 at least, and what is right with 2 is
  * right with more. Hazards are derived unless they are ready, in which case those given are what is
- * checked. HK_OK: proven, report holds the measures, and inline_slots is set in each plan.
+ * checked. HK_OK: proven, report holds the measures.
  * HK_INVALID: report tells what is wrong. HK_NO_MEMORY. */
 hk_status hki_check(hki_plan *const *plans, uint32_t ranks, uint32_t slots,
                     hki_check_report *report);

@@ -10,16 +10,6 @@ static bool good_slice(const hki_plan *p, hki_slice s)
     return s.n == 0 || (s.first < n && s.n <= n && (s.buf != HKI_TEMP || s.first + s.n <= n));
 }
 
-static bool same_shape(const hki_plan *p, hki_slice a, hki_slice b)
-{
-    if (a.n != b.n) return false;
-    for (uint32_t i = 0; i < a.n; i++)
-        if (p->blocks[a.buf].len[hki_slice_block(p, a, i)] !=
-            p->blocks[b.buf].len[hki_slice_block(p, b, i)])
-            return false;
-    return true;
-}
-
 /* Block by block a step may read what it overwrites, but only the block it is about to write. */
 static bool overlaps_unevenly(const hki_plan *p, hki_slice dst, hki_slice src)
 {
@@ -53,7 +43,8 @@ static bool form_of_sources(hki_graph *g, uint32_t r, uint32_t i)
                                            "needs two messages of rank %u at once", from.first);
             continue;
         }
-        if (!good_slice(p, from) || !same_shape(p, s->slice, from))
+        if (!good_slice(p, from) || from.n != s->slice.n ||
+            !hki_slices_same_lengths(p, s->slice, from))
             return hki_graph_blame(g, HKI_CHECK_FORM, r, i, "source %s does not fit %s",
                                    hki_slice_text(from, a), hki_slice_text(s->slice, b));
         if (overlaps_unevenly(p, s->slice, from))

@@ -182,10 +182,6 @@ static bool take_all(hki_graph *g, const uint32_t *lane_first, uint32_t *taken,
                 !take(g, n, p->srcs[s->src + k].first, at++, lane_first, taken, lane))
                 return false;
     }
-    for (uint32_t m = 0; m < g->nmsgs; m++)
-        if (g->msgs[m].to == HKI_NOBODY)
-            return hki_graph_blame_node(g, HKI_CHECK_MESSAGES, g->msgs[m].from,
-                                        "rank %u never reads it", g->msgs[m].dst);
     return true;
 }
 

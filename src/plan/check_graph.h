@@ -54,7 +54,7 @@ const char *hki_slice_text(hki_slice, char text[48]);
 /* The passes, in this order; false: the graph's status tells why. */
 bool hki_check_form(hki_graph *);                  /* check_form.c */
 bool hki_check_hazards(hki_graph *);               /* check_form.c */
-bool hki_graph_match(hki_graph *);                 /* check_graph.c: pairs messages with readings */
+bool hki_graph_match(hki_graph *);                 /* check_graph.c: finds each reading's message */
 bool hki_graph_order(hki_graph *, uint32_t slots); /* check_graph.c: fills order */
 void hki_graph_walk(hki_graph *); /* check_graph.c: measures inline_slots, by_reference */
 /* check_value.c: runs the graph symbolically, compares the results. */

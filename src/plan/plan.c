@@ -72,7 +72,7 @@ void hki_plan_begin(hki_plan *p, const hki_call *call, const char *algorithm, ui
     p->call = *call;
     p->algorithm = algorithm;
     p->span = span ? span : 1;
-    p->nsteps = p->nsrcs = p->npeers = p->tokens = p->inline_slots = 0;
+    p->nsteps = p->nsrcs = p->npeers = p->tokens = 0;
     p->longest = p->stage = 0;
     p->hazards.ready = p->wrote = p->lend_safe = false;
     for (int b = 0; b < HKI_BUFS; b++)

@@ -88,7 +88,6 @@ typedef struct hki_plan {
     hki_slice *origins;          /* by TEMP block: the block whose length it has */
     uint32_t origins_room;
     size_t longest;              /* elements of the longest block: K = ceil(longest / w) */
-    uint32_t inline_slots;       /* slots an in-order walk needs; 0 = unknown */
     uint16_t stage;              /* of the next step */
     bool wrote;                  /* the last builder call added a step */
     bool lend_safe;              /* see hki_plan_lend_safe */
