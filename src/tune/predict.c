@@ -17,6 +17,11 @@ typedef struct moment {
     uint32_t what;
 } moment;
 
+/* A CPU, or one direction of a link. */
+typedef struct play_resource {
+    uint64_t free, busy; /* from then on; for so long in all */
+} play_resource;
+
 typedef struct play {
     const hki_rates *rates;
     const hki_layout *layout;
@@ -29,11 +34,9 @@ typedef struct play {
     uint64_t *ready;
     moment *heap;
     uint32_t waiting;
-    uint64_t *cpu, *cpu_busy, *out, *in, *link_busy; /* free from then on; in use for so long */
-    struct group_link {
-        uint64_t free, busy;
-    } * group_links[HKI_LEVELS]; /* out of each group, and into it; NULL: no such level */
-    struct group_link *uplinks;  /* likewise of each site */
+    play_resource *cpu, *links;             /* links: out of each host, and into it */
+    play_resource *group_links[HKI_LEVELS]; /* likewise of each group; NULL: no such level */
+    play_resource *uplinks;                 /* and of each site */
     uint32_t cpus;
     uint64_t ended[PIPELINED_CHUNKS];
 } play;
@@ -232,6 +235,14 @@ static uint64_t travels(const play *p, const hki_message *m, uint32_t chunk)
                       bytes_of(p, plan, hki_graph_step(&p->graph, m->from)->slice, chunk));
 }
 
+/* Returns when something that takes `ps` has ended. */
+static uint64_t occupy(play_resource *r, uint64_t at, uint64_t ps)
+{
+    r->busy += ps;
+    r->free = hki_max(r->free, at) + ps;
+    return r->free;
+}
+
 /* Message k of that chunk was sent at `sent`. Between hosts it begins to leave while it is still
  * copied. */
 static void leave(play *p, uint32_t chunk, uint32_t k, uint64_t sent)
@@ -249,20 +260,11 @@ static void leave(play *p, uint32_t chunk, uint32_t k, uint64_t sent)
         return;
     }
     const uint64_t bytes = travels(p, m, chunk), ps = bytes * link_ps(p, from),
-                   leaves = hki_max(sent - hki_min(bytes * v->far.copy_ps, sent), p->out[from]);
-    p->out[from] = leaves + ps;
-    p->link_busy[2 * from] += ps;
+                   ready = sent - hki_min(bytes * v->far.copy_ps, sent),
+                   leaves = occupy(&p->links[2 * (size_t)from], ready, ps) - ps;
     if (hki_layout_separates_sites(p->layout, p->graph.rank_of[m->from], m->dst))
         chunk += p->chunks;
     push(p, leaves + v->far.latency_ns * UINT64_C(1000), p->steps + chunk * p->graph.nmsgs + k);
-}
-
-/* Returns when a message that takes `ps` has passed the link. */
-static uint64_t occupy(struct group_link *link, uint64_t at, uint64_t ps)
-{
-    link->busy += ps;
-    link->free = hki_max(link->free, at) + ps;
-    return link->free;
 }
 
 /* The receiver's link takes the message so that it ends there when it has passed both uplinks. */
@@ -292,7 +294,7 @@ static uint64_t cross_groups(play *p, const hki_message *m, uint32_t chunk, uint
         const uint64_t ps = bytes * p->rates->level[i].byte_ps;
         latency_ns += p->rates->level[i].latency_ns;
         for (uint32_t end = 0; p->group_links[i] && end < 2; end++) {
-            struct group_link *link = &p->group_links[i][2 * l->host[ends[end]] + end];
+            play_resource *link = &p->group_links[i][2 * l->host[ends[end]] + end];
             passed = hki_max(passed, occupy(link, at, ps));
         }
     }
@@ -312,9 +314,7 @@ static void arrive(play *p, moment it)
         return;
     }
     const uint64_t bytes = travels(p, m, chunk), ps = bytes * link_ps(p, to),
-                   comes = hki_max(it.at, p->in[to]);
-    p->in[to] = comes + ps;
-    p->link_busy[2 * to + 1] += ps;
+                   comes = occupy(&p->links[2 * (size_t)to + 1], it.at, ps) - ps;
     release(p, chunk * p->graph.nodes + m->to, comes + hki_max(ps, bytes * link_ps(p, from)));
 }
 
@@ -326,7 +326,7 @@ static uint32_t cpu_of(const play *p, uint32_t rank)
     const uint32_t first = p->rates->one_machine ? 0 : host_of(p, rank) * each;
     uint32_t best = first;
     for (uint32_t k = first + 1; k < first + each; k++)
-        if (p->cpu[k] < p->cpu[best]) best = k;
+        if (p->cpu[k].free < p->cpu[best].free) best = k;
     return best;
 }
 
@@ -336,9 +336,7 @@ static void run(play *p, moment m)
     const uint32_t node = m.what % g->nodes, chunk = m.what / g->nodes, r = g->rank_of[node],
                    cpu = cpu_of(p, r);
     const uint64_t bytes = bytes_of(p, g->plans[r], hki_graph_step(g, node)->slice, chunk),
-                   ps = work(p, node, bytes), done = hki_max(m.at, p->cpu[cpu]) + ps;
-    p->cpu[cpu] = done;
-    p->cpu_busy[cpu] += ps;
+                   done = occupy(&p->cpu[cpu], m.at, work(p, node, bytes));
     p->ended[chunk] = hki_max(p->ended[chunk], done);
     for (uint32_t k = g->sent_at[node]; k < g->sent_at[node + 1]; k++)
         leave(p, chunk, k, done);
@@ -348,35 +346,28 @@ static void run(play *p, moment m)
 
 /* ---- The result */
 
+/* Makes one of these the limit if it is busy for longer than `most`. Returns the longest time. */
+static uint64_t busier(const play_resource *r, uint32_t n, hki_limit limit, uint64_t most,
+                       hki_prediction *result)
+{
+    const uint32_t directions = limit == HKI_LIMIT_CPU ? 1 : 2;
+    for (uint32_t k = 0; r && k < directions * n; k++)
+        if (r[k].busy > most) {
+            most = r[k].busy;
+            result->limit = limit;
+            result->which = k / directions;
+        }
+    return most;
+}
+
 /* Returns for how long that is busy. */
 static uint64_t find_limit(const play *p, uint32_t hosts, uint64_t end, hki_prediction *result)
 {
-    uint64_t most = 0;
-    for (uint32_t k = 0; k < p->cpus; k++)
-        if (p->cpu_busy[k] > most) {
-            most = p->cpu_busy[k];
-            result->limit = HKI_LIMIT_CPU;
-            result->which = k;
-        }
-    for (uint32_t k = 0; k < 2 * hosts; k++)
-        if (p->link_busy[k] > most) {
-            most = p->link_busy[k];
-            result->limit = k % 2 ? HKI_LIMIT_RECEIVING : HKI_LIMIT_SENDING;
-            result->which = k / 2;
-        }
+    uint64_t most = busier(p->cpu, p->cpus, HKI_LIMIT_CPU, 0, result);
+    most = busier(p->links, hosts, HKI_LIMIT_LINK, most, result);
     for (hki_level i = 0; i < HKI_LEVELS; i++)
-        for (uint32_t k = 0; p->group_links[i] && k < 2 * p->layout->level[i]->hosts; k++)
-            if (p->group_links[i][k].busy > most) {
-                most = p->group_links[i][k].busy;
-                result->limit = HKI_LIMIT_LEVEL + i;
-                result->which = k / 2;
-            }
-    for (uint32_t k = 0; p->uplinks && k < 2 * p->layout->sites->hosts; k++)
-        if (p->uplinks[k].busy > most) {
-            most = p->uplinks[k].busy;
-            result->limit = HKI_LIMIT_UPLINK;
-            result->which = k / 2;
-        }
+        most = busier(p->group_links[i], p->graph.ranks, HKI_LIMIT_LEVEL + i, most, result);
+    most = busier(p->uplinks, hosts, HKI_LIMIT_UPLINK, most, result);
     result->percent = end ? (uint32_t)(most * 100 / end) : 0;
     return most;
 }
@@ -407,10 +398,7 @@ static bool play_all(play *p, hki_prediction *result)
     p->ready = new_of(p, p->steps, sizeof *p->ready);
     p->heap = new_of(p, p->steps + (size_t)p->chunks * g->nmsgs, sizeof *p->heap);
     p->cpu = new_of(p, p->cpus, sizeof *p->cpu);
-    p->cpu_busy = new_of(p, p->cpus, sizeof *p->cpu_busy);
-    p->out = new_of(p, hosts, sizeof *p->out);
-    p->in = new_of(p, hosts, sizeof *p->in);
-    p->link_busy = new_of(p, 2 * (size_t)hosts, sizeof *p->link_busy);
+    p->links = new_of(p, 2 * (size_t)hosts, sizeof *p->links);
     for (hki_level i = 0; i < HKI_LEVELS; i++)
         if (hki_layout_has_level(p->layout, i))
             p->group_links[i] = new_of(p, 2 * (size_t)ranks, sizeof *p->group_links[i]);

@@ -76,8 +76,7 @@ static inline uint64_t hki_read_ps(const hki_rates *v, bool far, bool reduces, u
 /* What is busy for the longest time. */
 typedef enum hki_limit {
     HKI_LIMIT_CPU,
-    HKI_LIMIT_SENDING,
-    HKI_LIMIT_RECEIVING,
+    HKI_LIMIT_LINK, /* of a host */
     HKI_LIMIT_UPLINK,
     HKI_LIMIT_LEVEL /* plus a hki_level: the link of a group */
 } hki_limit;

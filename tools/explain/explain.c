@@ -164,8 +164,7 @@ static size_t predict_all(candidate *c, size_t room)
 static void print_reason(const candidate *c, uint64_t least)
 {
     static const char *const limits[] = {[HKI_LIMIT_CPU] = "CPU",
-                                         [HKI_LIMIT_SENDING] = "the link of host",
-                                         [HKI_LIMIT_RECEIVING] = "the link of host",
+                                         [HKI_LIMIT_LINK] = "the link of host",
                                          [HKI_LIMIT_UPLINK] = "the uplink of site",
                                          [HKI_LIMIT_LEVEL + HKI_NUMA] = "the link of NUMA node",
                                          [HKI_LIMIT_LEVEL + HKI_L3] = "the link of L3 group"};
