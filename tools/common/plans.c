@@ -10,6 +10,23 @@
 
 plan_shared plan_given = {.call = {.dtype = HK_F32, .redop = HK_SUM}, .rates = HKI_RATES_USUAL};
 
+void plan_take_issue(struct argp_state *state, char *text)
+{
+    hki_rates *v = &plan_given.rates;
+    v->near.message_ns = v->far.message_ns = tool_ns(tool_microseconds(state, "--issue", text) / 2);
+}
+
+void plan_take_beta(struct argp_state *state, char *text)
+{
+    hki_rates *v = &plan_given.rates;
+    v->near.copy_ps = v->far.copy_ps = tool_byte_ps(tool_gb_per_s(state, "--beta", text));
+}
+
+void plan_take_link_rate(struct argp_state *state, char *text)
+{
+    plan_given.rates.link_ps = tool_byte_ps((double)tool_rate(state, "--link-rate", text) / 1e9);
+}
+
 void plan_parse(tool_syntax *syntax, int argc, char **argv, unsigned flags)
 {
     hki_rates *v = &plan_given.rates;

@@ -40,10 +40,23 @@ extern plan_shared plan_given;
      .bytes_per_s = &plan_given.uplink_bytes_per_s},                                               \
     {"site-round-trip", "TIME", group, "round trip between sites, such as 400us or 4ms", \
      .microseconds = &plan_given.site_round_trip_us}
+#define PLAN_RATE_OPTIONS                                                                          \
+    {.group = 4, .doc = "Estimated time:"},                                                        \
+    {"alpha", "US", 4, "latency within a host, in microseconds (0.1)",                             \
+     .ns = &plan_given.rates.near.latency_ns},                                                     \
+    {"issue", "US", 4, "CPU time for a message, both ends together (0.2; between hosts 20)",       \
+     .parse = plan_take_issue},                                                                    \
+    {"beta", "GB/S", 4, "copy bandwidth of a rank (10; between hosts 3.3)",                        \
+     .parse = plan_take_beta},                                                                     \
+    {"remote-alpha", "US", 4, "latency between hosts (20)",                                        \
+     .ns = &plan_given.rates.far.latency_ns},                                                      \
+    {"link-rate", "RATE", 4, "rate of each host's link, such as 10gbit (about 1gbit)",             \
+     .parse = plan_take_link_rate},                                                                \
+    {"remote-beta", "GB/S", 4, "older form of --link-rate", .byte_ps = &plan_given.rates.link_ps}
 /* clang-format on */
 
-/* The predictor's options. */
-extern const struct argp_child plan_rate_options[];
+void plan_take_issue(struct argp_state *, char *text);
+void plan_take_beta(struct argp_state *, char *text);
 void plan_take_link_rate(struct argp_state *, char *text);
 /* Parses the command line into plan_given, whose rates are complete afterwards. */
 void plan_parse(tool_syntax *, int argc, char **argv, unsigned flags);

@@ -241,10 +241,13 @@ static void store(struct argp_state *state, const tool_option *o, char *text)
     if (o->parse) o->parse(state, text);
 }
 
-/* argp's key of option i. An alias has none, and keys above 255 have no short form. */
+static bool is_row(const tool_option *o) { return o->name || o->doc; }
+
+/* argp's key of option i. Aliases and headings have none, and keys above 255 have no short form. */
 static int key_of(const tool_option *options, int i)
 {
-    return options[i].flags & OPTION_ALIAS ? 0 : options[i].letter ? options[i].letter : 256 + i;
+    if (!options[i].name || options[i].flags & OPTION_ALIAS) return 0;
+    return options[i].letter ? options[i].letter : 256 + i;
 }
 
 static error_t dispatch(int key, char *text, struct argp_state *state)
@@ -255,7 +258,7 @@ static error_t dispatch(int key, char *text, struct argp_state *state)
         s->argument(state, text);
         return 0;
     }
-    for (int i = 0; key != ARGP_KEY_ARG && s->options && s->options[i].name; i++) {
+    for (int i = 0; key != ARGP_KEY_ARG && s->options && is_row(&s->options[i]); i++) {
         if (key != key_of(s->options, i)) continue;
         store(state, &s->options[i], text);
         return 0;
@@ -266,7 +269,7 @@ static error_t dispatch(int key, char *text, struct argp_state *state)
 void tool_parse_syntax(tool_syntax *s, int argc, char **argv, unsigned flags)
 {
     int n = 0;
-    while (s->options && s->options[n].name)
+    while (s->options && is_row(&s->options[n]))
         n++;
     struct argp_option rows[n + 1];
     rows[n] = (struct argp_option){0};
@@ -275,8 +278,8 @@ void tool_parse_syntax(tool_syntax *s, int argc, char **argv, unsigned flags)
         const int key = key_of(s->options, i);
         rows[i] = (struct argp_option){o->name, key, o->arg, o->flags, o->doc, o->group};
     }
-    const struct argp argp = {n ? rows : NULL, dispatch,    s->args_doc,
-                              s->doc,          s->children, .help_filter = tool_help};
+    const struct argp argp = {n ? rows : NULL, dispatch, s->args_doc,
+                              s->doc,          NULL,     .help_filter = tool_help};
     command = argv[0];
     argp_err_exit_status = TOOL_USAGE;
     if (argp_parse(&argp, argc, argv, flags, NULL, s)) exit(TOOL_USAGE);

@@ -49,7 +49,7 @@ extern const tool_command *const tool_commands[]; /* by name, NULL-terminated, g
 
 /* An option, and where its value goes. The destination that is set selects the parser. */
 typedef struct tool_option {
-    const char *name, *arg; /* arg is NULL for an option without a value */
+    const char *name, *arg; /* no name: a heading. No arg: an option without a value */
     int group;              /* the paragraph of --help */
     const char *doc;
     char letter; /* the short form, if there is one */
@@ -72,11 +72,10 @@ typedef struct tool_option {
 /* A command line. Help texts can have <operations>, <types> and <reductions> in them, which become
  * the names of those that the library has. */
 typedef struct tool_syntax {
-    const tool_option *options; /* up to one without a name; NULL: none */
+    const tool_option *options; /* up to one without name and doc; NULL: none */
     const char *args_doc, *doc;
     void (*argument)(struct argp_state *, char *text); /* takes each positional argument */
     void (*check)(struct argp_state *);                /* runs at the end */
-    const struct argp_child *children;                 /* one set of shared options */
 } tool_syntax;
 
 /* argp_parse with exit code 2 for a wrong command line. */

@@ -82,7 +82,8 @@ uint64_t perf_wrong(const perf_run *, const void *buf, int source, size_t first,
 /* ---- perf_memory.c */
 perf_buffer perf_memory(const perf_run *, size_t bytes);
 void perf_memory_free(const perf_run *, const perf_buffer *);
-/* Copy `host` to `data`, and back. They do nothing for a buffer in host memory. */
+/* perf_cuda.c: copy `host` to `data`, and back, on the legacy default stream. The host buffer is
+ * free for reuse on return. They do nothing for a buffer in host memory. */
 void perf_upload(const perf_buffer *);
 void perf_download(const perf_buffer *);
 

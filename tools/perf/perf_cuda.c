@@ -120,12 +120,12 @@ void *perf_cuda_alloc(size_t bytes)
 
 void perf_cuda_free(void *device) { CALL(cuMemFree_v2, (uintptr_t)device); }
 
-void perf_cuda_upload(void *device, const void *host, size_t bytes)
+void perf_upload(const perf_buffer *b)
 {
-    CALL(cuMemcpyHtoD_v2, (uintptr_t)device, host, bytes);
+    if (b->data != b->host) CALL(cuMemcpyHtoD_v2, (uintptr_t)b->data, b->host, b->bytes);
 }
 
-void perf_cuda_download(void *host, const void *device, size_t bytes)
+void perf_download(const perf_buffer *b)
 {
-    CALL(cuMemcpyDtoH_v2, host, (uintptr_t)device, bytes);
+    if (b->data != b->host) CALL(cuMemcpyDtoH_v2, b->host, (uintptr_t)b->data, b->bytes);
 }

@@ -22,8 +22,5 @@ void perf_cuda_release(const perf_gpu *gpu);
 
 void *perf_cuda_alloc(size_t bytes);
 void perf_cuda_free(void *device);
-/* Copy on the legacy default stream. The host buffer is free for reuse on return. */
-void perf_cuda_upload(void *device, const void *host, size_t bytes);
-void perf_cuda_download(void *host, const void *device, size_t bytes);
 
 #endif

@@ -2,7 +2,6 @@
  * Allocates the buffers of a case, in host or GPU memory. */
 #include "perf.h"
 
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -12,10 +11,8 @@ static void *host_memory(const perf_run *r, size_t bytes)
     void *p = NULL;
     if (!r->o->registered) {
         /* Page-aligned, so that times do not depend on what was allocated before. */
-        if (posix_memalign(&p, (size_t)getpagesize(), bytes ? bytes : 1)) {
-            fprintf(stderr, "hocket: out of memory for %zu bytes\n", bytes);
-            exit(TOOL_COMMUNICATOR);
-        }
+        if (posix_memalign(&p, (size_t)getpagesize(), bytes ? bytes : 1))
+            tool_fail(TOOL_COMMUNICATOR, "out of memory for %zu bytes", bytes);
         return memset(p, 0, bytes);
     }
     perf_must(r->comm, "hk_mem_alloc", hk_mem_alloc(r->comm, bytes ? bytes : 1, &p));
@@ -36,14 +33,4 @@ void perf_memory_free(const perf_run *r, const perf_buffer *b)
         free(b->host);
     else
         perf_must(r->comm, "hk_mem_free", hk_mem_free(r->comm, b->host));
-}
-
-void perf_upload(const perf_buffer *b)
-{
-    if (b->data != b->host) perf_cuda_upload(b->data, b->host, b->bytes);
-}
-
-void perf_download(const perf_buffer *b)
-{
-    if (b->data != b->host) perf_cuda_download(b->host, b->data, b->bytes);
 }

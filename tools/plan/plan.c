@@ -123,6 +123,7 @@ static const tool_option options[] = {
     {"window", .group = 3, .flags = OPTION_ALIAS},
     {"depth", "D", 3, "chunks in progress at once, for --chunk (2)", .number = &given.depth,
      .low = 1, .high = 64},
+    PLAN_RATE_OPTIONS,
     {0},
 };
 
@@ -229,8 +230,9 @@ static int show(const plan_options *o, const hki_plans *plans)
     uint64_t *sets = tool_alloc(cells * sizeof *sets);
     const hk_status status = hki_plan_holds(plans->at, plans->ranks, o->show, sets);
     if (status) {
-        const char *why = status == HK_INVALID ? "in list order these plans get stuck"
-                                               : hk_status_string(status);
+        const char *why = status == HK_INVALID
+                              ? "in list order these plans get stuck, or their messages do not fit"
+                              : hk_status_string(status);
         fprintf(stderr, "hocket plan: --show: %s\n", why);
         free(sets);
         return TOOL_WRONG_DATA;
@@ -295,7 +297,6 @@ static const char doc[] =
 static int run(int argc, char **argv)
 {
     tool_syntax syntax = {.options = options,
-                          .children = plan_rate_options,
                           .argument = take_word,
                           .check = check,
                           .args_doc = "OP ALGO\nOP --compare\nFILE --check",

@@ -238,6 +238,7 @@ static const tool_option options[] = {
      .high = MOST_RANKS - 1},
     PLAN_HOSTS_OPTION(plan_take_hosts),
     {"lang", "LANG", 1, "language when the page opens: en or zh (en)", .parse = take_language},
+    PLAN_RATE_OPTIONS,
     {0},
 };
 
@@ -258,8 +259,7 @@ static int run(int argc, char **argv)
                           .argument = take_word,
                           .check = check,
                           .args_doc = "OP [ALGO]\nFILE",
-                          .doc = doc,
-                          .children = plan_rate_options};
+                          .doc = doc};
     given.argv = argv;
     plan_given.call.ranks = 8;
     plan_parse(&syntax, argc, argv, ARGP_IN_ORDER); /* the page repeats the command */
