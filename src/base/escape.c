@@ -42,9 +42,9 @@ static bool is_control(uint32_t code)
 }
 
 /* Writes the escape sequence of a character. Returns its length, or 0 if none is needed. */
-static int escape_one(utf8_character c, hk_tool_syntax syntax, char out[UNIT_BYTES])
+static int escape_one(utf8_character c, hki_syntax syntax, char out[UNIT_BYTES])
 {
-    const bool json = syntax == HK_TOOL_JSON;
+    const bool json = syntax == HKI_JSON;
     if (c.state != VALID) return snprintf(out, UNIT_BYTES, "%s\\x%02x", json ? "\\" : "", c.code);
     if (c.code == '\n') return snprintf(out, UNIT_BYTES, "\\n");
     if (c.code == '\r') return snprintf(out, UNIT_BYTES, "\\r");
@@ -53,13 +53,12 @@ static int escape_one(utf8_character c, hk_tool_syntax syntax, char out[UNIT_BYT
         return snprintf(out, UNIT_BYTES, json || c.code > 0x7f ? "\\u%04x" : "\\x%02x", c.code);
     if (c.code > 0x7f) return 0;
     if (json && strchr("<\"\\", (int)c.code)) return snprintf(out, UNIT_BYTES, "\\u%04x", c.code);
-    if (syntax == HK_TOOL_XML && strchr("<>&\"'", (int)c.code))
+    if (syntax == HKI_XML && strchr("<>&\"'", (int)c.code))
         return snprintf(out, UNIT_BYTES, "&#%u;", c.code);
     return 0;
 }
 
-HK_API size_t hk_tool_escape(char *out, size_t capacity, const char *text, size_t bytes,
-                             hk_tool_syntax syntax)
+size_t hki_escape_as(char *out, size_t capacity, const char *text, size_t bytes, hki_syntax syntax)
 {
     size_t consumed = 0, written = 0;
     bool after_multibyte = false;
@@ -83,7 +82,7 @@ HK_API size_t hk_tool_escape(char *out, size_t capacity, const char *text, size_
     return consumed;
 }
 
-HK_API size_t hk_tool_utf8_boundary(const char *text, size_t bytes)
+size_t hki_utf8_boundary(const char *text, size_t bytes)
 {
     for (size_t tail = 1; tail <= 3 && tail <= bytes; tail++) {
         const utf8_character c = decode(text + bytes - tail, tail);
@@ -94,12 +93,12 @@ HK_API size_t hk_tool_utf8_boundary(const char *text, size_t bytes)
 
 size_t hki_escape(char *out, size_t capacity, const char *text)
 {
-    hk_tool_escape(out, capacity, text, strlen(text), HK_TOOL_TERMINAL);
+    hki_escape_as(out, capacity, text, strlen(text), HKI_TERMINAL);
     return strnlen(out, capacity);
 }
 
 size_t hki_utf8_prefix(const char *text, size_t limit)
 {
     const size_t length = strnlen(text, limit);
-    return length < limit ? length : hk_tool_utf8_boundary(text, limit);
+    return length < limit ? length : hki_utf8_boundary(text, limit);
 }

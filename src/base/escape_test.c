@@ -17,10 +17,10 @@ static void each_syntax_is_escaped(void **state)
         {"数\xe6 a\xe6\x95", "数 a", "数 a", "数 a"},
     };
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
-        for (hk_tool_syntax syntax = HK_TOOL_TERMINAL; syntax <= HK_TOOL_XML; syntax++) {
+        for (hki_syntax syntax = HKI_TERMINAL; syntax <= HKI_XML; syntax++) {
             char out[64];
             const size_t bytes = strlen(cases[i][0]);
-            assert_int_equal(hk_tool_escape(out, sizeof out, cases[i][0], bytes, syntax), bytes);
+            assert_int_equal(hki_escape_as(out, sizeof out, cases[i][0], bytes, syntax), bytes);
             assert_string_equal(out, cases[i][1 + syntax]);
         }
     }

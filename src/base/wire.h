@@ -43,7 +43,7 @@ static inline void hki_get_text(const uint8_t *p, char *text, size_t n)
 {
     const char *in = (const char *)p; /* it will be printed */
     memset(text, 0, n);
-    hk_tool_escape(text, n, in, hki_utf8_prefix(in, n - 1), HK_TOOL_TERMINAL);
+    hki_escape_as(text, n, in, hki_utf8_prefix(in, n - 1), HKI_TERMINAL);
 }
 
 #endif

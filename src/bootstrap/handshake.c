@@ -3,9 +3,8 @@
 
 #include "base/wire.h"
 #include "net/transport.h"
+#include "os/topology.h"
 #include "secure/secret.h"
-
-#include <hocket/unstable/cpus.h>
 
 #include <stdio.h>
 #include <string.h>
@@ -135,7 +134,7 @@ void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSH
 
 static uint32_t get_locality(const uint8_t *p)
 {
-    return hki_get32(p) < HK_TOOL_MAX_CPUS ? hki_get32(p) : HK_TOOL_CPU_UNKNOWN;
+    return hki_get32(p) < HKI_MAX_CPUS ? hki_get32(p) : HKI_CPU_UNKNOWN;
 }
 
 static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)

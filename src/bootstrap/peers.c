@@ -103,7 +103,7 @@ static void fill_hello(const hki_handshake *h, const char *address, hki_handshak
     if (wire) mine->wire = (uint32_t)strtoul(wire, NULL, 10);
 #endif
     mine->pid = (int32_t)getpid();
-    const hk_tool_quota quota = hk_tool_cpu_quota();
+    const hki_quota quota = hki_cpu_quota();
     mine->quota_cpus = quota.cpus;
     mine->cgroup = quota.cgroup;
     hki_topology_locate(&mine->numa_node, &mine->l3);

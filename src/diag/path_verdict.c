@@ -158,8 +158,8 @@ static void append_uplink(hki_writer *out, const hk_path_verdict *v)
     }
 }
 
-void hk_tool_path_verdict(const hk_flight_path *const *paths, size_t n, int is_past,
-                          hk_path_verdict *v)
+void hki_path_verdict_of(const hk_flight_path *const *paths, size_t n, int is_past,
+                         hk_path_verdict *v)
 {
     const hk_flight_path *worst = worst_path(paths, n);
     const bool is_uplink = crosses_uplink(worst);
@@ -197,7 +197,7 @@ bool hki_path_verdict(const hki_recorder *r, hk_path_verdict *v)
     for (size_t i = 0; r->record && i < HK_FLIGHT_PATHS; i++)
         if (hk_flight_path_is_faulty(&r->record->history.paths[i], now_ns))
             faulty[n++] = &r->record->history.paths[i];
-    if (n) hk_tool_path_verdict(faulty, n, false, v);
+    if (n) hki_path_verdict_of(faulty, n, false, v);
     return n;
 }
 

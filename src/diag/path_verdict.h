@@ -9,6 +9,8 @@
 void hki_path_set_names(hk_path_end *, const char *host, const char *site);
 /* Makes a path from a file or a peer safe to use. */
 void hki_path_sanitize(hk_flight_path *);
+/* Names the host, the pair of hosts or the uplink behind `n` faulty paths, at least one. */
+void hki_path_verdict_of(const hk_flight_path *const *, size_t n, int is_past, hk_path_verdict *);
 /* Returns false if this process knows of no current fault. The engine's lock is held. */
 bool hki_path_verdict(const hki_recorder *, hk_path_verdict *);
 /* Appends ". SUMMARY. REMEDY" of that fault to a message. */

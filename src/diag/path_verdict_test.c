@@ -31,7 +31,7 @@ static void expect(const char *sites, const char *faults, const char *beginning)
         faulty[i] = &paths[i];
     }
     hk_path_verdict v;
-    hk_tool_path_verdict(faulty, n, false, &v);
+    hki_path_verdict_of(faulty, n, false, &v);
     v.summary[strlen(beginning)] = 0;
     assert_string_equal(v.summary, beginning);
 }
@@ -60,7 +60,7 @@ static void a_site_name_that_does_not_fit_is_omitted(void **state)
     hk_flight_path p = {.from = end_in("ab", '0'), .to = end_in("ab", '1'), .fault = HK_PATH_SLOW};
     hki_path_set_names(&p.to, host, "zone");
     hk_path_verdict v;
-    hk_tool_path_verdict((const hk_flight_path *[]){&p}, 1, false, &v);
+    hki_path_verdict_of((const hk_flight_path *[]){&p}, 1, false, &v);
     assert_non_null(strstr(v.summary, "between site a and the site of ip-10-100-100-100.west"));
 }
 

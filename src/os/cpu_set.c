@@ -11,7 +11,7 @@ uint32_t hki_cpu_set_first(const hki_cpu_set *set)
 {
     for (uint32_t i = 0; i < HKI_COUNT(set->words); i++)
         if (set->words[i]) return 64 * i + (uint32_t)__builtin_ctzll(set->words[i]);
-    return HK_TOOL_CPU_UNKNOWN;
+    return HKI_CPU_UNKNOWN;
 }
 
 uint32_t hki_cpu_set_common(const hki_cpu_set *a, const hki_cpu_set *b)
@@ -22,14 +22,14 @@ uint32_t hki_cpu_set_common(const hki_cpu_set *a, const hki_cpu_set *b)
     return n;
 }
 
-/* Returns the number at the file's position, or HK_TOOL_MAX_CPUS if there is no smaller one. *next
+/* Returns the number at the file's position, or HKI_MAX_CPUS if there is no smaller one. *next
  * is the character that ends it. */
 static uint32_t read_number(FILE *file, int *next)
 {
     uint32_t number = 0, digits = 0;
     for (; (*next = getc(file)) >= '0' && *next <= '9'; digits++)
-        number = (uint32_t)hki_min(10 * number + (uint32_t)(*next - '0'), HK_TOOL_MAX_CPUS);
-    return digits ? number : HK_TOOL_MAX_CPUS;
+        number = (uint32_t)hki_min(10 * number + (uint32_t)(*next - '0'), HKI_MAX_CPUS);
+    return digits ? number : HKI_MAX_CPUS;
 }
 
 bool hki_cpu_set_read(hki_cpu_set *set, const char *path_format, ...)
@@ -45,11 +45,11 @@ bool hki_cpu_set_read(hki_cpu_set *set, const char *path_format, ...)
     for (int next = ','; next == ',';) {
         const uint32_t first = read_number(file, &next);
         const uint32_t last = next == '-' ? read_number(file, &next) : first;
-        for (uint32_t k = first; k <= last && last < HK_TOOL_MAX_CPUS; k++)
+        for (uint32_t k = first; k <= last && last < HKI_MAX_CPUS; k++)
             set->words[k / 64] |= UINT64_C(1) << k % 64;
     }
     fclose(file);
-    return hki_cpu_set_first(set) != HK_TOOL_CPU_UNKNOWN;
+    return hki_cpu_set_first(set) != HKI_CPU_UNKNOWN;
 }
 
 bool hki_cpu_set_allowed(hki_cpu_set *set)

@@ -5,10 +5,11 @@
 
 #include "base/base.h"
 
-#include <hocket/unstable/cpus.h>
+#define HKI_MAX_CPUS 8192 /* the most that Linux can be built for */
+#define HKI_CPU_UNKNOWN UINT32_MAX
 
 typedef struct hki_cpu_set {
-    uint64_t words[HK_TOOL_MAX_CPUS / 64];
+    uint64_t words[HKI_MAX_CPUS / 64];
 } hki_cpu_set;
 
 static inline bool hki_cpu_set_has(const hki_cpu_set *set, uint32_t cpu)
@@ -16,7 +17,7 @@ static inline bool hki_cpu_set_has(const hki_cpu_set *set, uint32_t cpu)
     return set->words[cpu / 64] >> cpu % 64 & 1;
 }
 
-/* Returns the lowest member, or HK_TOOL_CPU_UNKNOWN. */
+/* Returns the lowest member, or HKI_CPU_UNKNOWN. */
 uint32_t hki_cpu_set_first(const hki_cpu_set *);
 /* Returns how many members both sets have. */
 uint32_t hki_cpu_set_common(const hki_cpu_set *, const hki_cpu_set *);

@@ -3,8 +3,6 @@
 #include "os/clock.h"
 #include "os/os.h"
 
-#include <hocket/unstable/host.h>
-
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -100,8 +98,6 @@ int hki_file_scan(const char *path, const char *format, ...)
     fclose(f);
     return n;
 }
-
-int hk_tool_file_scan(const char *, const char *, ...) __attribute__((alias("hki_file_scan")));
 
 int hki_set_nonblocking(int fd)
 {

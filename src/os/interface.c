@@ -2,11 +2,11 @@
  * Reads how much the network interfaces of the machine have moved, from the kernel's counters. */
 #include "os/os.h"
 
-#include <hocket/unstable/host.h>
+#include "os/network.h"
 
 #include <stdio.h>
 
-long hk_tool_link_mbit(const char *name)
+long hki_link_mbit(const char *name)
 {
     char path[128];
     long mbit;
@@ -16,7 +16,7 @@ long hk_tool_link_mbit(const char *name)
 
 uint64_t hki_link_rate(const char *name)
 {
-    const long mbit = hk_tool_link_mbit(name);
+    const long mbit = hki_link_mbit(name);
     return mbit > 0 ? (uint64_t)mbit * 125000 : 0;
 }
 

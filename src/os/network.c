@@ -5,8 +5,6 @@
 
 #include "os/os.h"
 
-#include <hocket/unstable/host.h>
-
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <ifaddrs.h>
@@ -81,11 +79,11 @@ static bool has_attribute(const char *name, const char *attribute)
 
 /* Returns whether the interface is an adapter, or a bond, VLAN or bridge over one. `fastest`, if
  * given, gets the rate and NUMA node of the fastest adapter, as a connection uses only one. */
-static bool has_adapter(const char *name, int depth, hk_tool_network *fastest)
+static bool has_adapter(const char *name, int depth, hki_subnet *fastest)
 {
     char path[128];
     bool found = has_attribute(name, "device");
-    const long mbit = found && fastest ? hk_tool_link_mbit(name) : 0;
+    const long mbit = found && fastest ? hki_link_mbit(name) : 0;
     if (fastest && mbit / 8 > fastest->nominal_mb_per_s && mbit <= INT32_MAX) {
         fastest->nominal_mb_per_s = (uint32_t)(mbit / 8);
         snprintf(path, sizeof path, "/sys/class/net/%.90s/device/numa_node", name);
@@ -214,14 +212,14 @@ size_t hki_networks(hki_network *out, size_t max)
     return n;
 }
 
-static bool describe(const struct ifaddrs *i, bool v4, hk_tool_network *out)
+static bool describe(const struct ifaddrs *i, bool v4, hki_subnet *out)
 {
     uint8_t address[16], mask[16], bits = 0;
     char text[64];
     if ((i->ifa_flags & (IFF_UP | IFF_LOOPBACK)) != IFF_UP || !bytes_of(i->ifa_addr, address) ||
         !bytes_of(i->ifa_netmask, mask) || is_v4(address) != v4 || order_of(i, address) < 0)
         return false;
-    *out = (hk_tool_network){.numa_node = -1};
+    *out = (hki_subnet){.numa_node = -1};
     snprintf(out->interface, sizeof out->interface, "%s", i->ifa_name);
     hki_address_unpack(address, text);
     snprintf(out->address, sizeof out->address, "%.45s", text);
@@ -235,7 +233,7 @@ static bool describe(const struct ifaddrs *i, bool v4, hk_tool_network *out)
     return true;
 }
 
-void hk_tool_networks(hk_tool_network *networks, uint32_t capacity)
+void hki_subnets(hki_subnet *networks, uint32_t capacity)
 {
     struct ifaddrs *list;
     uint32_t n = 0;

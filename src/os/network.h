@@ -34,4 +34,15 @@ bool hki_advertised_address(char address[64], char error[160]);
 /* Returns whether this is an IPv6 link-local address, with or without a zone. */
 bool hki_address_is_scoped(const char *address);
 
+typedef struct hki_subnet {
+    char interface[16], address[46], subnet[50];
+    uint32_t nominal_mb_per_s; /* 0: the interface is virtual, or states none */
+    int32_t numa_node;         /* -1: unknown */
+} hki_subnet;
+
+/* Lists the addresses that other hosts may reach, IPv4 first. Leaves further entries unchanged. */
+void hki_subnets(hki_subnet *networks, uint32_t capacity);
+/* Returns the speed that an interface reports, or -1. */
+long hki_link_mbit(const char *interface);
+
 #endif

@@ -14,7 +14,7 @@ uint32_t hki_numa_distance(const char *folder, int node, const hki_cpu_set *cpus
     snprintf(path, sizeof path, "%s/node%d/distance", folder, node);
     if (node < 0 || hki_file_scan(path, "%4095[^\n]", distances) != 1) return HKI_NUMA_LOCAL;
     hki_cpu_set_read(&online, "%s/online", folder);
-    for (uint32_t other = 0; other < HK_TOOL_MAX_CPUS; other++) {
+    for (uint32_t other = 0; other < HKI_MAX_CPUS; other++) {
         if (!hki_cpu_set_has(&online, other)) continue;
         const uint64_t distance = strtoul(at, &at, 10);
         if (!distance || distance >= nearest) continue;

@@ -2,7 +2,7 @@
  * Reads the CPU quota and the memory limit of this process's cgroup. */
 #include "os/os.h"
 
-#include <hocket/unstable/cpus.h>
+#include "os/topology.h"
 
 #include <sys/stat.h>
 
@@ -13,7 +13,7 @@ typedef void cgroup_reader(const char *group, bool v2, void *result);
 /* Takes the quota of one cgroup unless a tighter one is known. */
 static void read_quota(const char *group, bool v2, void *result)
 {
-    hk_tool_quota *tightest = result;
+    hki_quota *tightest = result;
     char path[PATH_BYTES];
     long long quota_us = 0, period_us = 0; /* stay 0 without the file, or if it says "max" */
     if (v2) {
@@ -30,7 +30,7 @@ static void read_quota(const char *group, bool v2, void *result)
     if (millicpus > tightest->millicpus) return;
     struct stat file;
     tightest->millicpus = millicpus;
-    tightest->cpus = (uint32_t)hki_min((millicpus + 999) / 1000, HK_TOOL_MAX_CPUS);
+    tightest->cpus = (uint32_t)hki_min((millicpus + 999) / 1000, HKI_MAX_CPUS);
     /* Unlike the path, this is the same in every cgroup namespace. */
     tightest->cgroup = stat(path, &file) ? 0 : hki_mix(file.st_dev, file.st_ino);
 }
@@ -99,9 +99,9 @@ static void read_groups(const char *controller, cgroup_reader *reader, void *res
     fclose(file);
 }
 
-hk_tool_quota hk_tool_cpu_quota(void)
+hki_quota hki_cpu_quota(void)
 {
-    hk_tool_quota tightest = {.millicpus = UINT64_MAX};
+    hki_quota tightest = {.millicpus = UINT64_MAX};
     read_groups("cpu", read_quota, &tightest);
     return tightest;
 }
@@ -117,6 +117,6 @@ uint64_t hki_available_bytes(void)
 
 uint32_t hki_cpus(void)
 {
-    const uint32_t allowed = hki_affinity(NULL), quota = hk_tool_cpu_quota().cpus;
+    const uint32_t allowed = hki_affinity(NULL), quota = hki_cpu_quota().cpus;
     return quota && quota < allowed ? quota : allowed;
 }

@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #define CPUS "/sys/devices/system/cpu"
-#define UNKNOWN HK_TOOL_CPU_UNKNOWN
+#define UNKNOWN HKI_CPU_UNKNOWN
 
 static uint32_t read_number(uint32_t cpu, const char *file)
 {
@@ -75,23 +75,23 @@ static uint32_t core_of(uint32_t cpu)
     return first <= cpu ? first : UNKNOWN;
 }
 
-uint32_t hk_tool_cpu_topology(hk_tool_cpu cpus[HK_TOOL_MAX_CPUS])
+uint32_t hki_topology_cpus(hki_cpu cpus[HKI_MAX_CPUS])
 {
     hki_cpu_set allowed, online, sharing;
     uint32_t n = 0;
     hki_cpu_set_allowed(&allowed);
     if (!hki_cpu_set_read(&online, CPUS "/online")) memset(&online, 0xff, sizeof(cpu_set_t));
-    for (uint32_t cpu = 0; cpu < HK_TOOL_MAX_CPUS; cpu++) {
+    for (uint32_t cpu = 0; cpu < HKI_MAX_CPUS; cpu++) {
         const bool is_allowed = hki_cpu_set_has(&allowed, cpu);
         if (!is_allowed && !hki_cpu_set_has(&online, cpu)) continue;
         const uint32_t core = core_of(cpu);
         if (!is_allowed && core == UNKNOWN) continue;
-        cpus[n++] = (hk_tool_cpu){.number = cpu,
-                                  .core = core == UNKNOWN ? cpu : core,
-                                  .l3 = l3_of(cpu, &sharing),
-                                  .node = node_of(cpu),
-                                  .package = read_number(cpu, "topology/physical_package_id"),
-                                  .allowed = is_allowed};
+        cpus[n++] = (hki_cpu){.number = cpu,
+                              .core = core == UNKNOWN ? cpu : core,
+                              .l3 = l3_of(cpu, &sharing),
+                              .node = node_of(cpu),
+                              .package = read_number(cpu, "topology/physical_package_id"),
+                              .allowed = is_allowed};
     }
     return n;
 }
@@ -99,7 +99,7 @@ uint32_t hk_tool_cpu_topology(hk_tool_cpu cpus[HK_TOOL_MAX_CPUS])
 uint32_t hki_topology_cores(const hki_cpu_set *cpus)
 {
     hki_cpu_set cores = {0};
-    for (uint32_t cpu = 0; cpu < HK_TOOL_MAX_CPUS; cpu++) {
+    for (uint32_t cpu = 0; cpu < HKI_MAX_CPUS; cpu++) {
         const uint32_t core = hki_cpu_set_has(cpus, cpu) ? core_of(cpu) : UNKNOWN;
         if (core != UNKNOWN) cores.words[core / 64] |= UINT64_C(1) << core % 64;
     }

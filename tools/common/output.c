@@ -5,12 +5,12 @@
 #include <stdlib.h>
 #include <string.h>
 
-static int write_escaped(FILE *stream, const char *text, size_t bytes, hk_tool_syntax syntax)
+static int write_escaped(FILE *stream, const char *text, size_t bytes, hki_syntax syntax)
 {
     int characters = 0;
     for (size_t done = 0; done < bytes;) {
         char part[1024];
-        done += hk_tool_escape(part, sizeof part, text + done, bytes - done, syntax);
+        done += hki_escape_as(part, sizeof part, text + done, bytes - done, syntax);
         fputs(part, stream);
         for (const char *c = part; *c; c++)
             characters += (*c & 0xc0) != 0x80;
@@ -18,7 +18,7 @@ static int write_escaped(FILE *stream, const char *text, size_t bytes, hk_tool_s
     return characters;
 }
 
-int output_text(FILE *stream, const char *text, hk_tool_syntax syntax)
+int output_text(FILE *stream, const char *text, hki_syntax syntax)
 {
     return write_escaped(stream, text, strlen(text), syntax);
 }
@@ -26,14 +26,14 @@ int output_text(FILE *stream, const char *text, hk_tool_syntax syntax)
 const char *output_escaped(const char *text)
 {
     static char escaped[4096];
-    hk_tool_escape(escaped, sizeof escaped, text, strlen(text), HK_TOOL_TERMINAL);
+    hki_escape_as(escaped, sizeof escaped, text, strlen(text), HKI_TERMINAL);
     return escaped;
 }
 
 void output_json(FILE *stream, const char *text)
 {
     fputc('"', stream);
-    output_text(stream, text, HK_TOOL_JSON);
+    output_text(stream, text, HKI_JSON);
     fputc('"', stream);
 }
 
@@ -44,7 +44,7 @@ void output_line(FILE *stream, const char *format, ...)
     va_start(args, format);
     if (vasprintf(&line, format, args) < 0) line = NULL;
     va_end(args);
-    output_text(stream, line ? line : "hocket: out of memory", HK_TOOL_TERMINAL);
+    output_text(stream, line ? line : "hocket: out of memory", HKI_TERMINAL);
     fputc('\n', stream);
     free(line);
 }
@@ -70,7 +70,7 @@ static ssize_t write_lines(void *stream, const char *text, size_t bytes)
     for (size_t done = 0; done < bytes;) {
         const char *line = text + done, *newline = memchr(line, '\n', bytes - done);
         const size_t length = newline ? (size_t)(newline - line) : bytes - done;
-        write_escaped(stream, line, length, HK_TOOL_TERMINAL);
+        write_escaped(stream, line, length, HKI_TERMINAL);
         if (newline) fputc('\n', stream);
         done += length + 1;
     }

@@ -3,13 +3,13 @@
 #ifndef HOCKET_OUTPUT_H
 #define HOCKET_OUTPUT_H
 
-#include <hocket/unstable/escape.h>
+#include "base/escape.h"
 
 #include <stdbool.h>
 #include <stdio.h>
 
 /* Writes `text`, escaped for `syntax`. Returns the number of characters written. */
-int output_text(FILE *stream, const char *text, hk_tool_syntax syntax);
+int output_text(FILE *stream, const char *text, hki_syntax syntax);
 /* Writes `text` as a JSON string, with the quotes. */
 void output_json(FILE *stream, const char *text);
 /* Formats one line, escapes it for a terminal and appends a newline. */

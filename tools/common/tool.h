@@ -11,7 +11,6 @@
 #include "os/os.h"
 
 #include <hocket/hocket.h>
-#include <hocket/unstable/host.h>
 #include <hocket/unstable/records.h>
 
 #include <argp.h>

@@ -2,9 +2,10 @@
  * hocket doctor: reads the command line, starts or joins the ranks, and prints the checklist. */
 #include "doctor.h"
 
+#include "bootstrap/launchers/launch.h"
 #include "common/output.h"
-#include "run/launch.h"
 #include "doctor/trace_checks.h"
+#include "run/launch.h"
 
 #include <errno.h>
 #include <fcntl.h>
@@ -188,7 +189,7 @@ static int run(int argc, char **argv)
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.trace.folder) return check_trace();
     if (given.ranks && given.verdict_fd < 0) return start_ranks(argc, argv);
-    if (!hk_tool_in_job()) {
+    if (!hki_launch_in_job()) {
         setenv("HOCKET_RANK", "0", 1);
         setenv("HOCKET_RANKS", "1", 1);
     }

@@ -8,6 +8,7 @@
 
 #include "common/checklist.h"
 #include "common/tool.h"
+#include "os/network.h"
 
 #include <hocket/unstable/bootstrap.h>
 #include <hocket/unstable/flight_path.h>
@@ -48,12 +49,12 @@ typedef struct doctor_facts {
     uint32_t online_cores;
     uint32_t busy_percent;            /* of `cpus`, by other programs; UINT32_MAX: unknown */
     uint32_t wait_percent;            /* of the time in which the rank then tried to compute */
-    uint64_t quota_millicpus, cgroup; /* see hk_tool_quota */
+    uint64_t quota_millicpus, cgroup; /* see hki_quota */
     uint64_t open_files, file_bytes, address_bytes, locked_bytes;
     uint64_t given_link;            /* --link-rate, in bytes per second; 0: not given */
     uint32_t slow_start_after_idle; /* TCP shrinks its window after a pause */
     doctor_rdma_port selected_port, fastest_port;
-    hk_tool_network networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
+    hki_subnet networks[DOCTOR_NETWORKS]; /* unused ones have no interface */
 } doctor_facts;
 
 /* One rank's result of a probe. */
@@ -94,17 +95,17 @@ typedef struct doctor_job {
     bool is_connected;         /* to rank 0 */
     struct hki_engine *engine; /* kept, so that warnings appear once and not per communicator */
     doctor_process self;
-    char error[512];                 /* why the ranks cannot exchange results; "": they can */
-    doctor_version *versions;        /* by rank, as are the next two */
+    char error[512];          /* why the ranks cannot exchange results; "": they can */
+    doctor_version *versions; /* by rank, as are the next two */
     doctor_facts *facts;
     doctor_result *results; /* of the connection probe */
     doctor_host *hosts;
     doctor_site *sites;
-    uint32_t nhosts, nsites;        /* no sites: all hosts form one, or each does */
-    uint32_t cpu_wait_percent;      /* of the busiest host, in the least disturbed link probe */
-    uint32_t round_trip_us;         /* the longest between hosts; 0: not measured */
-    uint32_t other_networks;        /* that all hosts have, and that were probed */
-    const hk_tool_network *fastest; /* of these; NULL: none connects all hosts */
+    uint32_t nhosts, nsites;   /* no sites: all hosts form one, or each does */
+    uint32_t cpu_wait_percent; /* of the busiest host, in the least disturbed link probe */
+    uint32_t round_trip_us;    /* the longest between hosts; 0: not measured */
+    uint32_t other_networks;   /* that all hosts have, and that were probed */
+    const hki_subnet *fastest; /* of these; NULL: none connects all hosts */
     uint32_t fastest_mb_per_s;
     doctor_thread_load busiest; /* without threads: not measured */
     const char *cipher;         /* NULL: none */
@@ -128,7 +129,7 @@ void doctor_accept_results(const doctor_job *, doctor_result *);
 /* Returns whether any rank has an error or an unreachable peer. */
 bool doctor_failed(const doctor_job *, const doctor_result *);
 /* Returns the network that a host uses to reach the others, or NULL. */
-const hk_tool_network *doctor_used_network(const doctor_job *, const doctor_host *);
+const hki_subnet *doctor_used_network(const doctor_job *, const doctor_host *);
 uint32_t doctor_slowest_mb_per_s(const doctor_job *);
 
 /* Texts for the arguments of printf. */

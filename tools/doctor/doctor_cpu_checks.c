@@ -180,7 +180,7 @@ static uint64_t nodes_of_machine(const doctor_job *job, uint32_t r)
 static bool report_distant_nic(const doctor_job *job, const doctor_host *host, checklist *list)
 {
     const doctor_facts *leader = &job->facts[host->leader];
-    const hk_tool_network *used = doctor_used_network(job, host);
+    const hki_subnet *used = doctor_used_network(job, host);
     doctor_rdma_port nic = leader->selected_port;
     if (!leader->process.rdma) {
         if (!used) return false;

@@ -5,8 +5,7 @@
 #include "bootstrap/stream.h"
 #include "common/rdma.h"
 #include "os/os.h"
-
-#include <hocket/unstable/cpus.h>
+#include "os/topology.h"
 
 #include <linux/capability.h>
 #include <stdlib.h>
@@ -36,9 +35,9 @@ static void read_cpus(doctor_facts *facts)
     const char *omp = getenv("OMP_NUM_THREADS");
     const long threads = omp ? strtol(omp, NULL, 10) : 1;
     facts->threads = threads > 0 && threads <= CPU_SETSIZE ? (uint32_t)threads : 1;
-    hk_tool_cpu *cpus = tool_alloc(HK_TOOL_MAX_CPUS * sizeof *cpus);
-    const uint32_t n = hk_tool_cpu_topology(cpus);
-    for (const hk_tool_cpu *cpu = cpus; cpu < cpus + n; cpu++) {
+    hki_cpu *cpus = tool_alloc(HKI_MAX_CPUS * sizeof *cpus);
+    const uint32_t n = hki_topology_cpus(cpus);
+    for (const hki_cpu *cpu = cpus; cpu < cpus + n; cpu++) {
         facts->online_cores += cpu->core == cpu->number;
         if (!cpu->allowed) continue;
         if (cpu->node < 64) facts->numa_nodes |= UINT64_C(1) << cpu->node;
@@ -50,7 +49,7 @@ static void read_cpus(doctor_facts *facts)
     /* A PyTorch rank then starts a thread for each core, as under mp.spawn. */
     if (!omp && getenv("MASTER_ADDR") && CPU_COUNT(&facts->cores))
         facts->threads = (uint32_t)CPU_COUNT(&facts->cores);
-    const hk_tool_quota quota = hk_tool_cpu_quota();
+    const hki_quota quota = hki_cpu_quota();
     facts->quota_millicpus = quota.millicpus;
     facts->cgroup = quota.cgroup;
 }
@@ -58,7 +57,7 @@ static void read_cpus(doctor_facts *facts)
 void doctor_read_cpu_times(long *run_ns, long *wait_ns)
 {
     *run_ns = *wait_ns = -1;
-    hk_tool_file_scan("/proc/thread-self/schedstat", "%ld %ld", run_ns, wait_ns);
+    hki_file_scan("/proc/thread-self/schedstat", "%ld %ld", run_ns, wait_ns);
 }
 
 /* ---- Limits */
@@ -113,6 +112,6 @@ void doctor_read_facts(doctor_facts *facts)
     facts->file_bytes = limit_of(RLIMIT_FSIZE, false);
     facts->address_bytes = limit_of(RLIMIT_AS, false);
     facts->locked_bytes = may_lock_anything() ? UINT64_MAX : limit_of(RLIMIT_MEMLOCK, false);
-    hk_tool_networks(facts->networks, DOCTOR_NETWORKS);
+    hki_subnets(facts->networks, DOCTOR_NETWORKS);
     read_rdma_ports(facts);
 }

@@ -22,7 +22,7 @@ void doctor_accept_facts(doctor_job *job)
         doctor_facts *facts = &job->facts[r];
         TERMINATE(facts->selected_port.name);
         TERMINATE(facts->fastest_port.name);
-        for (hk_tool_network *n = facts->networks; n < facts->networks + DOCTOR_NETWORKS; n++) {
+        for (hki_subnet *n = facts->networks; n < facts->networks + DOCTOR_NETWORKS; n++) {
             TERMINATE(n->interface);
             TERMINATE(n->address);
             TERMINATE(n->subnet);
@@ -56,9 +56,9 @@ bool doctor_failed(const doctor_job *job, const doctor_result *results)
     return false;
 }
 
-const hk_tool_network *doctor_used_network(const doctor_job *job, const doctor_host *host)
+const hki_subnet *doctor_used_network(const doctor_job *job, const doctor_host *host)
 {
-    const hk_tool_network *networks = job->facts[host->leader].networks;
+    const hki_subnet *networks = job->facts[host->leader].networks;
     const char *address = job->results[host->leader].routes.address;
     for (int i = 0; *address && i < DOCTOR_NETWORKS; i++)
         if (!strcmp(networks[i].address, address)) return &networks[i];

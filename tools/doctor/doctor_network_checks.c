@@ -105,7 +105,7 @@ static bool skip_unmeasured(const doctor_job *job, const char *name, checklist *
 static double nominal_of(const doctor_job *job, const doctor_host *host)
 {
     const uint64_t given = job->facts[host->leader].given_link;
-    const hk_tool_network *used = doctor_used_network(job, host);
+    const hki_subnet *used = doctor_used_network(job, host);
     if (given) return (double)given / 1e6;
     return used ? used->nominal_mb_per_s : 0;
 }
@@ -120,7 +120,7 @@ static double capacity_of(const doctor_job *job, const doctor_host *host)
 
 static doctor_text link_text(const doctor_job *job, const doctor_host *host)
 {
-    const hk_tool_network *used = doctor_used_network(job, host);
+    const hki_subnet *used = doctor_used_network(job, host);
     doctor_text text;
     snprintf(text.s, sizeof text.s, "%s of %.100s", used ? used->interface : "the link",
              doctor_rank_text(job, host->leader).s);
@@ -229,7 +229,7 @@ void doctor_check_bandwidth(const doctor_job *job, checklist *list)
 void doctor_check_network(const doctor_job *job, checklist *list)
 {
     if (skip_unmeasured(job, "network", list)) return;
-    const hk_tool_network *used = doctor_used_network(job, job->hosts);
+    const hki_subnet *used = doctor_used_network(job, job->hosts);
     const uint32_t rate = doctor_slowest_mb_per_s(job);
     if (!used) {
         checklist_add(list, "network", CHECKLIST_SKIPPED, "the interface in use is not known");

@@ -241,13 +241,13 @@ static uint32_t measure(doctor_job *job, bool record)
  * every other host. Bridges such as docker0 have the same address everywhere. */
 static bool is_alternative(const doctor_job *job, int i)
 {
-    const hk_tool_network *first = job->facts[0].networks;
-    const hk_tool_network *used = doctor_used_network(job, job->hosts);
+    const hki_subnet *first = job->facts[0].networks;
+    const hki_subnet *used = doctor_used_network(job, job->hosts);
     if (!*first[i].interface || !used || !strcmp(used->interface, first[i].interface)) return false;
     for (int k = 0; k < i; k++)
         if (!strcmp(first[k].interface, first[i].interface)) return false;
     for (uint32_t h = 1; h < job->nhosts; h++) {
-        const hk_tool_network *other = job->facts[job->hosts[h].leader].networks;
+        const hki_subnet *other = job->facts[job->hosts[h].leader].networks;
         bool found = false;
         for (int k = 0; k < DOCTOR_NETWORKS; k++)
             found |= !strcmp(other[k].subnet, first[i].subnet) &&
@@ -257,7 +257,7 @@ static bool is_alternative(const doctor_job *job, int i)
     return true;
 }
 
-static void use_subnet(const hk_tool_network *network)
+static void use_subnet(const hki_subnet *network)
 {
     setenv("HOCKET_SOCKET_IFNAME", network->subnet, 1);
 }

@@ -204,7 +204,7 @@ static void single_copy(void)
 {
     const int error = read_of_other();
     int scope = 0;
-    if (error) hk_tool_file_scan("/proc/sys/kernel/yama/ptrace_scope", "%d", &scope);
+    if (error) hki_file_scan("/proc/sys/kernel/yama/ptrace_scope", "%d", &scope);
     if (!error)
         puts("single copy possible");
     else if (scope)

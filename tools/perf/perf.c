@@ -1,8 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket perf: reads the command line, and starts or joins the ranks. */
+#include "bootstrap/launchers/launch.h"
 #include "inspect/plans.h"
-#include "run/launch.h"
 #include "perf.h"
+#include "run/launch.h"
 
 #include <stdlib.h>
 #include <string.h>
@@ -159,7 +160,7 @@ static int run(int argc, char **argv)
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.ranks && !given.joined) return launch_command(given.ranks, "--joined", argc, argv);
-    if (!hk_tool_in_job())
+    if (!hki_launch_in_job())
         tool_fail(TOOL_USAGE,
                   "no job: give -n (`hocket perf %s -n 2`), or start it with `hocket run`",
                   given.name);

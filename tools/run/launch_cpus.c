@@ -6,8 +6,7 @@
 #include "launch_cpus.h"
 
 #include "common/tool.h"
-
-#include <hocket/unstable/cpus.h>
+#include "os/topology.h"
 
 #include <sched.h>
 #include <stdlib.h>
@@ -23,8 +22,8 @@ typedef struct cpu_range {
 struct launch_cpus {
     int ranks, threads;
     int ncpus, nslots; /* no slots: ranks are not bound */
-    uint32_t ids[HK_TOOL_MAX_CPUS][LEVELS];
-    cpu_range slots[HK_TOOL_MAX_CPUS];
+    uint32_t ids[HKI_MAX_CPUS][LEVELS];
+    cpu_range slots[HKI_MAX_CPUS];
     int groups[LEVELS];
 };
 
@@ -52,10 +51,10 @@ static int count_groups(const launch_cpus *c, cpu_range range, int level)
 
 static void read_allowed(launch_cpus *c)
 {
-    hk_tool_cpu *cpus = tool_alloc(HK_TOOL_MAX_CPUS * sizeof *cpus);
-    const uint32_t n = hk_tool_cpu_topology(cpus);
-    for (const hk_tool_cpu *cpu = cpus; cpu < cpus + n; cpu++) {
-        const hk_tool_cpu *first = cpus;
+    hki_cpu *cpus = tool_alloc(HKI_MAX_CPUS * sizeof *cpus);
+    const uint32_t n = hki_topology_cpus(cpus);
+    for (const hki_cpu *cpu = cpus; cpu < cpus + n; cpu++) {
+        const hki_cpu *first = cpus;
         while (first->node != cpu->node)
             first++;
         const uint32_t ids[LEVELS] = {first->package, cpu->node, cpu->package,
@@ -130,7 +129,7 @@ void launch_cpus_bind(const launch_cpus *c, int rank)
     if (!c->nslots) return;
     /* Spare slots are spread evenly, so that all nodes and caches have about as many ranks. */
     const int slot = c->nslots < c->ranks ? rank % c->nslots : rank * c->nslots / c->ranks;
-    cpu_set_t set[HK_TOOL_MAX_CPUS / CPU_SETSIZE];
+    cpu_set_t set[HKI_MAX_CPUS / CPU_SETSIZE];
     memset(set, 0, sizeof set);
     for (int i = c->slots[slot].begin; i < c->slots[slot].end; i++)
         CPU_SET(c->ids[i][CPU] % CPU_SETSIZE, &set[c->ids[i][CPU] / CPU_SETSIZE]);

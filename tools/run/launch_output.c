@@ -3,7 +3,7 @@
  * them. */
 #include "launch.h"
 
-#include <hocket/unstable/escape.h>
+#include "base/escape.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -53,7 +53,7 @@ static bool pass_on(launch_line *l, int rank, int to)
              start = (size_t)(end - l->text) + 1)
             put_line(rank, to, l->text + start, (size_t)(end - l->text) - start);
         if (start == 0 && l->n == sizeof l->text) {
-            start = hk_tool_utf8_boundary(l->text, l->n);
+            start = hki_utf8_boundary(l->text, l->n);
             put_line(rank, to, l->text, start);
         }
         memmove(l->text, l->text + start, l->n - start);

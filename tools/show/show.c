@@ -29,7 +29,7 @@ typedef struct show_options {
 
 /* ---- Text in a page */
 
-static void put_escaped(const char *text) { output_text(stdout, text, HK_TOOL_XML); }
+static void put_escaped(const char *text) { output_text(stdout, text, HKI_XML); }
 
 static void put_file(const tool_file *file) { fwrite(file->text, 1, file->len, stdout); }
 

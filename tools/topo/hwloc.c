@@ -3,6 +3,8 @@
  * of libhwloc.so.15, so building needs no hwloc.h. Other major versions have another ABI. */
 #include "topo.h"
 
+#include "os/network.h"
+
 #include <dlfcn.h>
 #include <stdio.h>
 #include <string.h>
@@ -62,7 +64,7 @@ static void walk(topo_node *parent, hwloc_object *o, int depth)
         } else if (!strcmp(object.type, "OSDev")) {
             char speed[24];
             object.os_device = o->attr->os_device;
-            snprintf(speed, sizeof speed, "%ld", hk_tool_link_mbit(object.name));
+            snprintf(speed, sizeof speed, "%ld", hki_link_mbit(object.name));
             if (*speed != '-') set_info(o, "Speed", speed);
         }
         topo_node *node = add_object(parent, &object);

@@ -122,7 +122,7 @@ static void print_device(FILE *out, const topo_devices *devices, const topo_devi
     print_name(out, device);
     print_address(out, device->address);
     if (*device->name) fputs("  ", out);
-    output_text(out, device->name, HK_TOOL_TERMINAL);
+    output_text(out, device->name, HKI_TERMINAL);
     if (device->kind == GPU && device->vendor == VENDOR_NVIDIA && !device->in_nvml)
         fputs("; NVLinks unknown (no data from NVML)", out);
     for (int i = 0; i < device->link_count; i++) {

@@ -2,6 +2,8 @@
  * Describes GPUs and network interfaces from /sys, in the form of hwloc, for hosts without it. */
 #include "devices.h"
 
+#include "os/network.h"
+
 #include <glob.h>
 #include <limits.h>
 #include <stdlib.h>
@@ -88,7 +90,7 @@ static void add_interfaces(capture_element *parent, const glob_t *interfaces, in
         capture_set(interface, "osdev_type", "%d", type);
         capture_set(interface, "gp_index", "%zu", i);
         capture_set(interface, "name", "%s", name);
-        snprintf(speed, sizeof speed, "%ld", hk_tool_link_mbit(name));
+        snprintf(speed, sizeof speed, "%ld", hki_link_mbit(name));
         capture_add_info(interface, "Speed", speed);
         *link = 0;
     }

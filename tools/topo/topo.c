@@ -3,6 +3,7 @@
  * hocket topo: draws this machine, and the hosts of a job. */
 #include "devices.h"
 
+#include "bootstrap/launchers/launch.h"
 #include "comm/tuned.h"
 #include "common/input.h"
 #include "common/rdma.h"
@@ -73,7 +74,7 @@ static void draw(const topo_node *o, int column, int row)
            o->child || o->kind >= CPU ? 158 : 478, rows_of(o) * 22 - 2);
     printf("<rect width=\"100%%\" height=\"100%%\" fill=\"hsl(%d,60%%,80%%)\"/>", 50 * o->kind);
     fputs("<text x=\"6\" y=\"15\">", stdout);
-    output_text(stdout, o->label, HK_TOOL_XML);
+    output_text(stdout, o->label, HKI_XML);
     puts("</text></svg>");
     for (const topo_node *c = o->child; c; row += rows_of(c), c = c->next)
         draw(c, column + 1, row);
@@ -90,7 +91,7 @@ static void print_picture(const topo_node *root, char *matrix)
     draw(root, -1, 0);
     for (; lines--; y += 22) {
         printf("<text x=\"6\" y=\"%d\" font-family=\"monospace\" xml:space=\"preserve\">", y + 15);
-        output_text(stdout, strsep(&matrix, "\n"), HK_TOOL_XML);
+        output_text(stdout, strsep(&matrix, "\n"), HKI_XML);
         puts("</text>");
     }
     puts("</svg>");
@@ -277,7 +278,7 @@ static int run(int argc, char **argv)
     static topo_machine machine;
     bool has_sites = false;
     tool_parse_syntax(&syntax, argc, argv, 0);
-    if (hk_tool_in_job() && add_ranks(&root, &has_sites)) return TOOL_OK; /* rank 0 draws */
+    if (hki_launch_in_job() && add_ranks(&root, &has_sites)) return TOOL_OK; /* rank 0 draws */
     if (!has_sites && !given.from) add_own_site(&root);
     add_links(&root);
     machine = given.from ? load_machine(&root, given.from) : discover_machine(&root);

@@ -17,7 +17,7 @@ void append(topo_node *o, const char *format, ...)
     va_start(args, format);
     vsnprintf(raw, sizeof raw, format, args);
     va_end(args);
-    hk_tool_escape(o->label + used, TEXT - used, raw, strlen(raw), HK_TOOL_TERMINAL);
+    hki_escape_as(o->label + used, TEXT - used, raw, strlen(raw), HKI_TERMINAL);
 }
 
 topo_node *add(topo_node *parent, topo_node child)
@@ -125,7 +125,7 @@ static bool read_numbers(long value[2], const char *folder, const char *name, co
     glob_t found;
     snprintf(text, sizeof text, "/sys/%s/%s/%s", folder, name, file);
     const bool read = !glob(text, 0, NULL, &found) &&
-                      hk_tool_file_scan(found.gl_pathv[0], "%99[^\n]", text) == 1;
+                      hki_file_scan(found.gl_pathv[0], "%99[^\n]", text) == 1;
     globfree(&found);
     for (int i = 0; read && i < 2; i++) {
         at += strcspn(at, "-0123456789");

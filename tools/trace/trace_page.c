@@ -159,11 +159,11 @@ void trace_write_page(const trace_job *job, const trace_analysis *a, const trace
     write_until("@style@", &done, to);
     fwrite(trace_style.text, 1, trace_style.len, to);
     write_until("@finding@", &done, to);
-    output_text(to, a->finding, HK_TOOL_XML);
+    output_text(to, a->finding, HKI_XML);
     write_until("@notes@", &done, to);
     for (size_t i = 0; i < a->nnotes; i++) {
         fputs("<li>", to);
-        output_text(to, a->notes[i], HK_TOOL_XML);
+        output_text(to, a->notes[i], HKI_XML);
         fputs(".</li>", to);
     }
     write_until("@data@", &done, to);

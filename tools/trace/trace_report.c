@@ -235,7 +235,7 @@ static int by_total(const void *a, const void *b)
 
 static void print_name(const char *name, FILE *to)
 {
-    const int n = output_text(to, name, HK_TOOL_TERMINAL);
+    const int n = output_text(to, name, HKI_TERMINAL);
     fprintf(to, "%*s", n < 40 ? 40 - n : 1, "");
 }
 

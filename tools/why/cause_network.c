@@ -2,6 +2,8 @@
  * Weighs the network faults in a job's records against a finding that blames ranks. */
 #include "why/cause.h"
 
+#include "diag/path_verdict.h"
+
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
@@ -27,7 +29,7 @@ static void find_fault(cause *c)
             if (hk_flight_path_is_faulty(&r->record->history.paths[i], judged_ns(c, r)))
                 faulty[n++] = &r->record->history.paths[i];
     }
-    if (n) hk_tool_path_verdict(faulty, n, !job->running || c->failure, &c->network);
+    if (n) hki_path_verdict_of(faulty, n, !job->running || c->failure, &c->network);
     free((void *)faulty);
 }
 

@@ -180,7 +180,7 @@ static void print_row(const table_row *row, const int *widths, const char *befor
         char cell[sizeof *row->cells + 1];
         snprintf(cell, sizeof cell, "%s%*s", k ? " " : "",
                  columns[k].width < 0 ? -widths[k] : widths[k], row->cells[k]);
-        if (widths[k]) output_text(to, cell, HK_TOOL_TERMINAL);
+        if (widths[k]) output_text(to, cell, HKI_TERMINAL);
     }
     const char *line = before_call && widths[LINE] ? row->cells[LINE] : "",
                *call = before_call && widths[CALL] ? row->cells[CALL] : "";

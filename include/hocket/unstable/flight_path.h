@@ -67,8 +67,4 @@ typedef struct hk_path_verdict {
     char remedy[320];    /* likewise, with a command that confirms the fault */
 } hk_path_verdict;
 
-/* Names the host, the pair of hosts or the uplink behind `n` faulty paths, at least one. Not
- * exported. */
-void hk_tool_path_verdict(const hk_flight_path *const *, size_t n, int is_past, hk_path_verdict *);
-
 #endif

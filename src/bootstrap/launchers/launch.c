@@ -17,8 +17,6 @@
 #include "os/os.h"
 #include "secure/secret.h"
 
-#include <hocket/unstable/host.h>
-
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -40,11 +38,12 @@ static const source sources[] = {
 
 #define get(name) HKI_LAUNCHER_ENV(name)
 
-int hk_tool_in_job(void)
+bool hki_launch_in_job(void)
 {
     for (size_t i = 0; i < HKI_COUNT(sources); i++)
-        if (get(sources[i].rank) && (i != FROM_SLURM || hki_launcher_env_in_slurm_step())) return 1;
-    return 0;
+        if (get(sources[i].rank) && (i != FROM_SLURM || hki_launcher_env_in_slurm_step()))
+            return true;
+    return false;
 }
 
 static bool number(const char *text, unsigned long max, uint32_t *out)

@@ -25,6 +25,8 @@ typedef struct hki_launch {
 /* Reads the environment; `from` is of static storage. false with text: what was looked for, and the
  * line to add. */
 bool hki_launch_read(hki_launch *, char text[512]);
+/* Returns whether a launcher started this process as a rank. */
+bool hki_launch_in_job(void);
 /* Does the environment say that all ranks of the job are on this host? */
 bool hki_launch_on_one_host(void);
 /* Returns the number of ranks that the environment gives for the job, or 0. */
