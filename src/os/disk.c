@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "os/disk.h"
 
+#include "os/os.h"
+
 #include <sys/resource.h>
 #include <sys/statvfs.h>
 
@@ -19,8 +21,4 @@ uint64_t hki_disk_reserve(hki_disk disk)
     return hki_max(disk.free_bytes / 4 * 3, floor);
 }
 
-uint64_t hki_file_size_limit(void)
-{
-    struct rlimit limit;
-    return getrlimit(RLIMIT_FSIZE, &limit) ? UINT64_MAX : limit.rlim_cur;
-}
+uint64_t hki_file_size_limit(void) { return hki_resource_limit(RLIMIT_FSIZE); }

@@ -100,6 +100,12 @@ void hki_reserve_stdio(void)
     }
 }
 
+uint64_t hki_resource_limit(int resource)
+{
+    struct rlimit l;
+    return getrlimit(resource, &l) || l.rlim_cur == RLIM_INFINITY ? UINT64_MAX : l.rlim_cur;
+}
+
 uint64_t hki_descriptor_limit(void)
 {
     struct rlimit files = {0};
@@ -214,10 +220,9 @@ size_t hki_page(void) { return (size_t)sysconf(_SC_PAGESIZE); }
 /* Lowers *limit to a part of a resource limit. Has it been higher? */
 static bool lower(size_t *limit, int resource, size_t part)
 {
-    struct rlimit l;
-    if (getrlimit(resource, &l) || l.rlim_cur == RLIM_INFINITY || l.rlim_cur / part >= *limit)
-        return false;
-    *limit = (size_t)l.rlim_cur / part;
+    const uint64_t share = hki_resource_limit(resource) / part;
+    if (share >= *limit) return false;
+    *limit = (size_t)share;
     return true;
 }
 
@@ -238,11 +243,7 @@ size_t hki_segment_limit(const char **remedy)
     return limit / page * page;
 }
 
-bool hki_address_space_limited(void)
-{
-    struct rlimit l;
-    return !getrlimit(RLIMIT_AS, &l) && l.rlim_cur != RLIM_INFINITY;
-}
+bool hki_address_space_limited(void) { return hki_resource_limit(RLIMIT_AS) != UINT64_MAX; }
 
 int hki_life_lock(int fd)
 {

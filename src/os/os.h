@@ -75,7 +75,8 @@ void hki_reserve_stdio(void);
 static inline bool hki_no_descriptor(int error) { return error == -EMFILE || error == -ENFILE; }
 /* What to do if `more` are needed, in a message's words: "raise `ulimit -n` from 64 to 106". */
 void hki_descriptors_remedy(uint32_t more, char out[64]);
-uint64_t hki_descriptor_limit(void); /* `ulimit -n` */
+uint64_t hki_descriptor_limit(void);       /* `ulimit -n` */
+uint64_t hki_resource_limit(int resource); /* the soft one of RLIMIT_*; UINT64_MAX: none */
 
 #define HKI_WHY 96
 /* Why the system refused something, and what to do: "Too many open files: raise `ulimit -n`".
@@ -123,8 +124,7 @@ int hki_life_lock(int fd);
 /* The process that holds the life lock of this file; 0: none, as the one that made it has ended;
  * -1: one that this process cannot name. Not for the file of our own process. */
 int hki_life_holder(int fd);
-/* Does a signal or a debugger stop that process? */
-bool hki_process_stopped(int pid);
+bool hki_process_stopped(int pid); /* by a signal or a debugger */
 /* Is it known to have ended? Also if nobody has waited for it. */
 bool hki_process_ended(int pid);
 /* Returns the signal that killed a process, which need not be a child, or -1 - code if it exited.

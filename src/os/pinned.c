@@ -2,6 +2,8 @@
  * Maps memory for devices, and reads its limit. */
 #include "os/pinned.h"
 
+#include "os/os.h"
+
 #include <sys/mman.h>
 #include <sys/resource.h>
 
@@ -14,9 +16,4 @@ void *hki_map_for_pinning(size_t bytes)
     return NULL;
 }
 
-uint64_t hki_pin_limit(void)
-{
-    struct rlimit limit;
-    if (getrlimit(RLIMIT_MEMLOCK, &limit) || limit.rlim_cur == RLIM_INFINITY) return UINT64_MAX;
-    return limit.rlim_cur;
-}
+uint64_t hki_pin_limit(void) { return hki_resource_limit(RLIMIT_MEMLOCK); }

@@ -41,12 +41,19 @@ static const char *read_stat(int pid, char text[STAT_BYTES])
     return end && end[1] == ' ' ? end + 2 : "";
 }
 
-bool hki_process_stopped(int pid)
+hki_process_facts hki_process_facts_of(int pid)
 {
-    char text[STAT_BYTES];
-    const char state = *read_stat(pid, text);
-    return state == 'T' || state == 't';
+    char text[STAT_BYTES], *at;
+    const char *state = read_stat(pid, text), *name = strchr(text, '(');
+    hki_process_facts facts = {.is_stopped = *state == 'T' || *state == 't'};
+    if (!*state || !name) return facts;
+    snprintf(facts.name, sizeof facts.name, "%.*s", (int)(state - name) - 3, name + 1);
+    facts.parent = (int)strtol(state + 1, &at, 10);
+    facts.group = (int)strtol(at, NULL, 10);
+    return facts;
 }
+
+bool hki_process_stopped(int pid) { return hki_process_facts_of(pid).is_stopped; }
 
 static int32_t from_wait_status(int status)
 {

@@ -11,6 +11,14 @@
 int hki_process_read(int pid, uint64_t at, void *to, size_t bytes, uint64_t mark_at,
                      uint64_t *mark);
 
+typedef struct hki_process_facts {
+    char name[16];
+    int parent, group;
+    bool is_stopped; /* by a signal or a debugger */
+} hki_process_facts;
+/* Returns zeros if there is no such process. */
+hki_process_facts hki_process_facts_of(int pid);
+
 /* Returns a descriptor that is readable once the process has ended, or -errno. Needs Linux 5.3. */
 int hki_pidfd_open(int pid);
 /* Like hki_exit_status. From Linux 6.15 on, it also knows a process that has been reaped. */

@@ -62,14 +62,6 @@ void doctor_read_cpu_times(long *run_ns, long *wait_ns)
 
 /* ---- Limits */
 
-static uint64_t limit_of(int resource, bool hard)
-{
-    struct rlimit limit;
-    if (getrlimit(resource, &limit)) return UINT64_MAX;
-    const rlim_t value = hard ? limit.rlim_max : limit.rlim_cur;
-    return value == RLIM_INFINITY ? UINT64_MAX : value;
-}
-
 /* CAP_IPC_LOCK lifts `ulimit -l`, but only in the initial user namespace. */
 static bool may_lock_anything(void)
 {
@@ -108,10 +100,10 @@ void doctor_read_facts(doctor_facts *facts)
     /* BBR ignores that setting. */
     facts->slow_start_after_idle = setting == '1' && strcmp(congestion, "bbr") != 0;
     read_cpus(facts);
-    facts->open_files = limit_of(RLIMIT_NOFILE, true); /* hocket raises the soft limit */
-    facts->file_bytes = limit_of(RLIMIT_FSIZE, false);
-    facts->address_bytes = limit_of(RLIMIT_AS, false);
-    facts->locked_bytes = may_lock_anything() ? UINT64_MAX : limit_of(RLIMIT_MEMLOCK, false);
+    facts->open_files = hki_resource_limit(RLIMIT_NOFILE); /* as raised by doctor_connect */
+    facts->file_bytes = hki_resource_limit(RLIMIT_FSIZE);
+    facts->address_bytes = hki_resource_limit(RLIMIT_AS);
+    facts->locked_bytes = may_lock_anything() ? UINT64_MAX : hki_resource_limit(RLIMIT_MEMLOCK);
     hki_subnets(facts->networks, DOCTOR_NETWORKS);
     read_rdma_ports(facts);
 }

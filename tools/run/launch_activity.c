@@ -2,17 +2,17 @@
  * Creates the files that the launcher shares with its ranks, and reads exclusions from them. */
 #include "launch.h"
 
+#include "os/disk.h"
+
 #include <fcntl.h>
 #include <sys/mman.h>
-#include <sys/resource.h>
 #include <unistd.h>
 
 /* A file that ranks inherit. It is sealed so that a rank can tell it from whatever else may carry
  * that number, and can neither shrink nor grow it. -1: the kernel refuses. */
 static int inherited(const char *name, size_t bytes)
 {
-    struct rlimit limit;
-    if (!getrlimit(RLIMIT_FSIZE, &limit) && bytes > limit.rlim_cur) return -1; /* no SIGXFSZ */
+    if (bytes > hki_file_size_limit()) return -1; /* no SIGXFSZ */
     const int fd = memfd_create(name, MFD_ALLOW_SEALING);
     if (fd >= 0 && !ftruncate(fd, (off_t)bytes) &&
         !fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL))

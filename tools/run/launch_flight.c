@@ -3,6 +3,8 @@
 #include "launch.h"
 
 #include "common/output.h"
+#include "os/os.h"
+#include "os/process.h"
 #include "why/cause.h"
 
 #include <fcntl.h>
@@ -29,26 +31,13 @@ static bool has_launched(const launch_job *j, const flight_job *job)
     return false;
 }
 
-static size_t read_file(const char *path, char *out, size_t capacity)
+/* Returns the running rank that has started the process, or -1. */
+static int rank_of_process(const launch_job *j, int pid)
 {
-    const int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
-    const ssize_t n = fd < 0 ? 0 : read(fd, out, capacity);
-    if (fd >= 0) close(fd);
-    return n > 0 ? (size_t)n : 0;
-}
-
-/* Returns the running rank that has started the process, or -1. `state` is as in `ps`. */
-static int rank_of_process(const launch_job *j, long pid, char *state)
-{
-    char path[40], text[128] = "";
-    snprintf(path, sizeof path, "/proc/%ld/stat", pid);
-    char *at = read_file(path, text, sizeof text - 4) ? strrchr(text, ')') : NULL;
-    if (!at) return -1;
-    *state = at[2];
-    const long parent = strtol(at + 3, &at, 10), group = strtol(at, NULL, 10);
-    for (int i = 0; i < j->o->ranks; i++)
-        if (j->ranks[i].pid == group && !j->ranks[i].ended) return i;
-    return rank_of_process(j, parent, &(char){0});
+    const hki_process_facts facts = hki_process_facts_of(pid);
+    for (int i = 0; facts.group && i < j->o->ranks; i++)
+        if (j->ranks[i].pid == facts.group && !j->ranks[i].ended) return i;
+    return facts.parent ? rank_of_process(j, facts.parent) : -1;
 }
 
 /* A process keeps its record open, which also leads to a memfd or to a folder of its own. */
@@ -56,20 +45,22 @@ flight_job launch_flight_read(const launch_job *j)
 {
     flight_job job = {0};
     glob_t processes = {0};
-    char *bytes = tool_alloc(RECORD_BYTES), text[HK_TOOL_TEXT], state = 0;
+    char *bytes = tool_alloc(RECORD_BYTES), text[HK_TOOL_TEXT];
     glob("/proc/[0-9]*", 0, NULL, &processes);
     for (size_t p = 0; p < processes.gl_pathc; p++) {
-        const long pid = strtol(processes.gl_pathv[p] + strlen("/proc/"), NULL, 10);
-        const int rank = rank_of_process(j, pid, &state);
+        const int pid = (int)strtol(processes.gl_pathv[p] + strlen("/proc/"), NULL, 10);
+        const int rank = rank_of_process(j, pid);
         glob_t files = {0};
-        snprintf(text, sizeof text, "/proc/%ld/fd/*", pid);
+        snprintf(text, sizeof text, "/proc/%d/fd/*", pid);
         if (rank < 0 || glob(text, GLOB_NOSORT, NULL, &files)) continue;
         for (char **path = files.gl_pathv; *path; path++) {
-            const ssize_t n = readlink(*path, bytes, PATH_MAX);
+            ssize_t n = readlink(*path, bytes, PATH_MAX);
             if (n < 0 || !memmem(bytes, (size_t)n, ".hkflight", strlen(".hkflight"))) continue;
-            hk_flight *f = hki_flight_parse(bytes, read_file(*path, bytes, RECORD_BYTES), text);
-            if (f) f->state = state == 'T' || state == 't' ? HK_FLIGHT_STOPPED : HK_FLIGHT_RUNNING;
-            if (f) flight_job_add(&job, f, NULL)->rank = (uint32_t)rank;
+            n = hki_file_read(*path, bytes, RECORD_BYTES, &(hki_file_facts){0});
+            hk_flight *f = n > 0 ? hki_flight_parse(bytes, (size_t)n, text) : NULL;
+            if (!f) continue;
+            f->state = hki_process_stopped(pid) ? HK_FLIGHT_STOPPED : HK_FLIGHT_RUNNING;
+            flight_job_add(&job, f, NULL)->rank = (uint32_t)rank;
         }
         globfree(&files);
     }

@@ -4,6 +4,7 @@
 #include "launch.h"
 
 #include "base/escape.h"
+#include "os/os.h"
 
 #include <fcntl.h>
 #include <string.h>
@@ -21,16 +22,6 @@ void launch_output_open(launch_rank *r, int write_end[2])
     }
 }
 
-static void put(int fd, const char *text, size_t n)
-{
-    while (n) {
-        const ssize_t k = write(fd, text, n);
-        if (k <= 0) return;
-        text += k;
-        n -= (size_t)k;
-    }
-}
-
 /* One write a line, so that lines of other writers do not come between. */
 static void put_line(int rank, int to, const char *text, size_t n)
 {
@@ -38,7 +29,7 @@ static void put_line(int rank, int to, const char *text, size_t n)
     const int head = snprintf(line, 32, "[%d] ", rank);
     memcpy(line + head, text, n);
     line[(size_t)head + n] = '\n';
-    put(to, line, (size_t)head + n + 1);
+    hki_file_write(to, line, (size_t)head + n + 1);
 }
 
 /* Passes on what the pipe holds; false when it has ended. */

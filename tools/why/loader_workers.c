@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "why/loader_workers.h"
 
+#include "os/process.h"
 #include "why/lines.h"
 
 #include <dirent.h>
@@ -20,19 +21,6 @@ typedef struct worker_stack {
     char innermost[FRAME_TEXT], own[FRAME_TEXT]; /* "data.py:9 in __iter__"; own: the user's */
 } worker_stack;
 
-/* Returns 0 if the process is gone, or if `name` is given and is not its name. */
-static int parent_of(int pid, const char *name)
-{
-    char path[32], text[128] = "";
-    snprintf(path, sizeof path, "/proc/%d/stat", pid);
-    FILE *file = fopen(path, "re");
-    if (!file) return 0;
-    const char *end = fgets(text, sizeof text, file) ? strrchr(text, ')') : NULL;
-    fclose(file);
-    if (!end || strlen(end) < strlen(") S ") || (name && !strstr(text, name))) return 0;
-    return (int)strtol(end + strlen(") S "), NULL, 10);
-}
-
 static bool is_rank(const flight_job *job, int pid)
 {
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
@@ -48,8 +36,11 @@ static size_t find_workers(const flight_job *job, int rank_pid, int pids[MAX_WOR
     DIR *proc = opendir("/proc");
     if (!proc) return 0;
     for (const struct dirent *entry; n < MAX_WORKERS && (entry = readdir(proc));) {
-        const int pid = (int)strtol(entry->d_name, NULL, 10), parent = parent_of(pid, WORKER_NAME);
-        if (parent && (is_rank(job, parent) ? parent : parent_of(parent, NULL)) == rank_pid)
+        const int pid = (int)strtol(entry->d_name, NULL, 10);
+        const hki_process_facts facts = hki_process_facts_of(pid);
+        const int parent = strstr(facts.name, WORKER_NAME) ? facts.parent : 0;
+        if (parent &&
+            (is_rank(job, parent) ? parent : hki_process_facts_of(parent).parent) == rank_pid)
             pids[n++] = pid;
     }
     closedir(proc);
