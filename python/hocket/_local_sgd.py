@@ -115,8 +115,7 @@ class Meetings(ABC):
         sampled = sampled_parameters(len(parameters))
         start = self._take([self._like(self._start[i], parameters[i]) for i in sampled])
         sample = self._sample() if self._since else start
-        self._detector = ReplacementDetector(sample, resumed=self._steps + self._since > 0)
-        self._detector.restore(marks, start)
+        self._detector = ReplacementDetector(self._steps + self._since > 0, marks, start, sample)
         self._copied = copied
         # Identifies weights that were saved between two synchronizations, where ranks differ.
         self._loaded_hash = self._hash_values() if sample != start and not marks & 1 else 0
@@ -144,7 +143,8 @@ class Meetings(ABC):
             return 0
         detector = copy.deepcopy(self._detector)
         detector.end_outside_of_step(self._sample())
-        return detector.marks()
+        seen = detector.evidence()
+        return bool(seen.replaced) | (seen.load > 0) << 1
 
     def reset(self) -> None:
         """Restarts from rank 0's present parameters, without outer momentum.
@@ -181,8 +181,9 @@ class Meetings(ABC):
         """Have all ranks ended?"""
         values = self._values()
         mine = self._report(values, ended)
-        suspect = self._detect_replacement and not mine.reassigned and self._detector.replaced()
-        seen = self._detector.evidence(suspect and self._is_unrelated(values))
+        seen = self._detector.evidence()
+        suspect = self._detect_replacement and not mine.reassigned and bool(seen.replaced)
+        seen = seen._replace(steps=self._since, unrelated=suspect and self._is_unrelated(values))
         try:
             rows = self._tell([float(x) for x in (*mine, *seen)])
         except _errors.Invalid:
@@ -266,7 +267,7 @@ class Meetings(ABC):
                     "each rank, or when step() returns True. To continue from this state, call "
                     "LocalSGD.reset() on all ranks"
                 )
-        found = find_partial_load(evidence, [report.since for report in told])
+        found = find_partial_load(evidence)
         # Before finish(), all may have loaded the weights of one rank, which sees no change.
         if found and not (are_equal and active and all(report.ended for report in told)):
             raise _errors.Invalid(

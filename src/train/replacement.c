@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * A large step that is RATIO times as long as every other recent step counts as a replacement of
- * the weights. python/hocket/_replacement.py has the same rule. Lengths are kept squared here,
- * which avoids libm.
+ * the weights. A change is large if half of the sample moves by more than 10 %. With PyTorch, the
+ * change between two steps is measured separately and needs less evidence.
  *
  * The next synchronization then warns. Training restarts from the uncompressed average, without
  * outer momentum. That rule misses a jump that is small or recurs, and can mistake Lookahead or a
@@ -18,8 +18,9 @@
  *   ruined the weights, which must not be averaged either.
  * - The very first step is FIRST_RATIO times as long as all later ones of all ranks, and another
  *   rank's steps are steady. */
-#include "train/replacement.h"
+#include "base/base.h"
 
+#include <hocket/unstable/replacement.h>
 #include <math.h>
 
 enum {
@@ -33,14 +34,35 @@ enum {
 };
 static const double decay = 0.9;      /* of the usual length, per synchronization */
 static const double near_zero = 0.03; /* of the mean magnitude of the sample */
+static const double rounding = 1e-6;  /* of the sample's length */
+
+_Static_assert(sizeof(hk_tool_replacement) <= 256, "python/hocket/_replacement.py allocates it");
 
 static double larger(double a, double b) { return a > b ? a : b; }
 static double smaller(double a, double b) { return a < b ? a : b; }
 
-static bool has_outlier(const hki_replacement *r)
+static bool has_outlier(const hk_tool_lengths *l)
 {
-    const double reference = larger(r->usual, r->previous);
-    return isinf(r->longest) || (reference >= 0 && r->longest > RATIO * RATIO * reference);
+    const double reference = larger(l->usual, l->previous);
+    return isinf(l->longest) || (reference >= 0 && l->longest > RATIO * reference);
+}
+
+static double recent(const hk_tool_lengths *l) { return larger(l->longest, l->usual); }
+
+static void add(hk_tool_lengths *l, double length)
+{
+    const double shorter = smaller(length, l->longest);
+    if (isfinite(shorter)) l->usual = larger(l->usual, shorter);
+    l->longest = larger(l->longest, length);
+}
+
+static void next_interval(hk_tool_lengths *l)
+{
+    const bool excluded = isinf(l->longest) || (has_outlier(l) && l->outliers < MAX_OUTLIERS);
+    l->outliers += excluded;
+    l->usual = larger(l->usual * decay, excluded ? UNKNOWN : l->longest);
+    l->previous = l->longest;
+    l->longest = UNKNOWN;
 }
 
 /* Returns whether half of the weights of at least this magnitude moved by more than 10 %. */
@@ -62,17 +84,18 @@ static bool is_large(const double *old, const double *now, size_t n)
     double mean = 0;
     for (size_t i = 0; i < n; i++)
         mean += fabs(old[i]) / (double)n;
-    return half_moved(old, now, n, 0) && half_moved(old, now, n, near_zero * mean);
+    return !isfinite(mean) ||
+           (half_moved(old, now, n, 0) && half_moved(old, now, n, near_zero * mean));
 }
 
 /* Clipping, pruning and the renormalization of embeddings change only some elements. */
 static bool changes_whole_parameter(const double *old, const double *now, size_t n)
 {
     size_t changed = 0;
-    for (size_t i = 0; i < n && changed < HKI_SAMPLE_PER_PARAM; i++)
-        changed = (i % HKI_SAMPLE_PER_PARAM ? changed : 0) +
+    for (size_t i = 0; i < n && changed < HK_SAMPLE_PER_PARAM; i++)
+        changed = (i % HK_SAMPLE_PER_PARAM ? changed : 0) +
                   (fabs(now[i]) > 0 && !(fabs(old[i] - now[i]) <= 0));
-    return changed == HKI_SAMPLE_PER_PARAM;
+    return changed == HK_SAMPLE_PER_PARAM;
 }
 
 static bool only_decays(const double *old, const double *now, size_t n)
@@ -82,7 +105,7 @@ static bool only_decays(const double *old, const double *now, size_t n)
     return true;
 }
 
-static double squared_distance(const double *old, const double *now, size_t n)
+static double distance(const double *old, const double *now, size_t n)
 {
     double length = 0;
     bool finite = true;
@@ -91,115 +114,123 @@ static double squared_distance(const double *old, const double *now, size_t n)
         finite = finite && isfinite(now[i]);
     }
     /* Training can make finite weights non-finite, but not the reverse. */
-    return isfinite(length) ? length : finite ? HUGE_VAL : 0;
+    return isfinite(length) ? sqrt(length) : finite ? HUGE_VAL : 0;
 }
 
-void hki_replacement_init(hki_replacement *r, bool resumed)
+static double norm(const double *x, size_t n)
 {
-    *r = (hki_replacement){.longest = UNKNOWN,
-                           .previous = UNKNOWN,
-                           .usual = UNKNOWN,
-                           .first = UNKNOWN,
-                           .last = UNKNOWN,
-                           .shortest = HUGE_VAL,
-                           .first_may_be_load = !resumed};
+    double sum = 0;
+    for (size_t i = 0; i < n; i++)
+        sum += x[i] * x[i];
+    return sqrt(sum);
 }
 
-void hki_replacement_step(hki_replacement *r, const double *old, const double *now, size_t n)
+static void conclude(hk_tool_replacement *r)
 {
-    const double length = squared_distance(old, now, n);
-    const double others = larger(r->longest, r->usual);
-    if (length > r->longest) r->large = isinf(length) || is_large(old, now, n);
-    if (r->count >= MIN_STEPS && r->large && others > 0 &&
-        length > JUMP_RATIO * JUMP_RATIO * others)
-        r->load = larger(r->load, length);
-    if (!r->count) r->first_may_be_load &= changes_whole_parameter(old, now, n);
-    if (r->count || !r->first_may_be_load) r->later = larger(r->later, length);
-    if (r->count++ < MIN_STEPS)
-        r->shortest = only_decays(old, now, n) ? 0 : smaller(r->shortest, length);
-    r->last = length;
-    if (r->first < 0) r->first = length;
-    /* A program that begins with an empty step accumulates gradients. Such steps say nothing. */
-    if (length <= 0 && r->first <= 0) return;
-    const double shorter = smaller(length, r->longest);
-    if (isfinite(shorter)) r->usual = larger(r->usual, shorter);
-    r->longest = larger(r->longest, length);
+    const double longest = larger(r->seen.first, r->seen.later), spread = longest / r->shortest;
+    const bool has_gradients = r->count >= MIN_STEPS && r->shortest > 0 && isfinite(longest);
+    r->seen.limit = has_gradients ? FIRST_RATIO * spread * spread * longest : HUGE_VAL;
+    r->seen.replaced = r->is_certain || (r->step_is_large && has_outlier(&r->steps)) ||
+                       (r->between_is_whole && has_outlier(&r->between) &&
+                        r->between.longest > LOAD_RATIO * recent(&r->steps));
 }
 
-void hki_replacement_next_interval(hki_replacement *r)
+HK_API void hk_tool_replacement_init(hk_tool_replacement *r, bool resumed, unsigned marks,
+                                     const double *start, const double *now, size_t n)
 {
-    const bool excluded = isinf(r->longest) || (has_outlier(r) && r->outliers < MAX_OUTLIERS);
-    r->outliers += excluded;
-    r->usual = larger(r->usual * decay * decay, excluded ? UNKNOWN : r->longest);
-    r->previous = r->longest;
-    r->longest = UNKNOWN;
-    r->load = 0;
-    r->was_replaced = false;
+    const double moved = distance(start, now, n);
+    *r = (hk_tool_replacement){.seen = {.load = marks & 2 ? moved : 0, .change = marks ? moved : 0},
+                               .steps = {UNKNOWN, UNKNOWN, UNKNOWN, 0},
+                               .between = {UNKNOWN, UNKNOWN, resumed ? UNKNOWN : 0, 0},
+                               .shortest = HUGE_VAL,
+                               .path = resumed ? moved : 0, /* steps are not saved */
+                               .resumed = resumed,
+                               .is_certain = marks & 1};
+    conclude(r);
 }
 
-void hki_replacement_outside(hki_replacement *r, const double *start, const double *old,
-                             const double *now, size_t n)
+/* Records a change that is no part of a step. */
+static void record_outside(hk_tool_replacement *r, const double *old, const double *now, size_t n,
+                           double next_step)
 {
-    const double change = squared_distance(old, now, n);
-    const double step = larger(larger(r->longest, r->usual), squared_distance(start, old, n) / 4);
+    const double change = distance(old, now, n);
+    const double step = larger(larger(next_step, recent(&r->steps)), r->path / 2);
+    const bool explained = change <= LOAD_RATIO * step || change < rounding * norm(now, n);
     const bool may_be_update = r->count && r->last <= 0; /* which the last step lacked */
-    if (!may_be_update && change > LOAD_RATIO * LOAD_RATIO * step &&
-        changes_whole_parameter(old, now, n))
-        r->load = larger(r->load, change);
-    hki_replacement_step(r, old, now, n);
+    if (!explained && !may_be_update && changes_whole_parameter(old, now, n))
+        r->seen.load = larger(r->seen.load, change);
 }
 
-bool hki_replacement_detected(const hki_replacement *r)
+/* Records the change from the end of the last step to the backward pass of the next. */
+static void record_between(hk_tool_replacement *r, const double *old, const double *now, size_t n,
+                           double next_step)
 {
-    return r->was_replaced || (r->large && has_outlier(r));
+    const double change = distance(old, now, n);
+    record_outside(r, old, now, n, next_step);
+    if (change > r->between.longest) r->between_is_whole = changes_whole_parameter(old, now, n);
+    add(&r->between, change);
+    r->is_certain |= change > 2 * next_step && is_large(old, now, n);
 }
 
-hki_evidence hki_replacement_evidence(const hki_replacement *r, uint64_t steps, bool unrelated)
+HK_API void hk_tool_replacement_step(hk_tool_replacement *r, bool announced, const double *old,
+                                     const double *backward, const double *now, size_t n)
 {
-    const double change = larger(larger(r->longest, r->usual), 0);
-    const double first = r->first_may_be_load ? r->first : 0;
-    const double longest = larger(first, r->later);
-    const bool has_gradients = r->count >= MIN_STEPS && r->shortest > 0;
-    const double spread = has_gradients ? longest / r->shortest : 0;
-    return (hki_evidence){
-        .steps = steps,
-        .replaced = hki_replacement_detected(r),
-        .load = unrelated ? change : r->load,
-        .change = change,
-        .first = first,
-        .later = r->later,
-        .limit = has_gradients ? spread * spread * longest * FIRST_RATIO * FIRST_RATIO : HUGE_VAL};
+    hk_tool_evidence *seen = &r->seen;
+    if (!announced && !backward) record_outside(r, old, now, n, 0);
+    const double *before = backward ? backward : old, others = recent(&r->steps);
+    double step = distance(before, now, n);
+    seen->change = larger(seen->change, larger(step, distance(old, before, n)));
+    /* Backward saw temporary weights, such as noisy or averaged ones, which are gone again. */
+    if (backward && 2 * distance(old, now, n) < step) {
+        before = old;
+        step = distance(old, now, n);
+    }
+    if (step > r->steps.longest) r->step_is_large = is_large(before, now, n);
+    const bool is_jump = r->count >= MIN_STEPS && others > 0 && step > JUMP_RATIO * others;
+    if (is_jump && r->step_is_large && !backward) seen->load = larger(seen->load, step);
+    /* A program that begins with an empty step accumulates gradients. Such steps say nothing. */
+    if (!r->count) r->accumulates = step <= 0;
+    if (step > 0 || !r->accumulates) add(&r->steps, step);
+    if (backward) record_between(r, old, before, n, step);
+
+    if (!r->count && !backward && !r->resumed && changes_whole_parameter(before, now, n))
+        seen->first = step;
+    else
+        seen->later = larger(seen->later, step);
+    if (r->count++ < MIN_STEPS) /* weight decay alone says nothing about gradients */
+        r->shortest = only_decays(before, now, n) ? 0 : smaller(r->shortest, step);
+    r->last = step;
+    r->path += step;
+    conclude(r);
 }
 
-bool hki_replacement_find_partial_load(const hki_evidence *all, int ranks, int *loaded, int *kept)
+HK_API void hk_tool_replacement_next_interval(hk_tool_replacement *r)
+{
+    next_interval(&r->steps);
+    next_interval(&r->between);
+    r->path = r->seen.load = 0;
+    r->seen.change = isinf(r->seen.change) ? 0 : r->seen.change * decay;
+    r->is_certain = false;
+    conclude(r);
+}
+
+HK_API bool hk_tool_replacement_find_partial_load(const hk_tool_evidence *all, int ranks,
+                                                  int *loaded, int *kept)
 {
     double later = 0;
     for (int r = 0; r < ranks; r++)
         later = larger(later, all[r].later);
     for (*loaded = 0; *loaded < ranks; ++*loaded) {
-        const hki_evidence *own = &all[*loaded];
-        const double first = own->first > later * FIRST_RATIO * FIRST_RATIO ? own->first : 0;
-        for (*kept = 0; (own->load > 0 || first > 0) && *kept < ranks; ++*kept) {
-            const hki_evidence *other = &all[*kept];
+        const hk_tool_evidence *own = &all[*loaded];
+        const double load = larger(own->load, own->unrelated > 0 ? own->change : 0);
+        const double first = own->first > later * FIRST_RATIO ? own->first : 0;
+        for (*kept = 0; (load > 0 || first > 0) && *kept < ranks; ++*kept) {
+            const hk_tool_evidence *other = &all[*kept];
             /* A rank with fewer steps may have missed what all ranks do. */
             if (other == own || other->steps < own->steps) continue;
-            const bool is_still = !other->replaced &&
-                                  LOAD_RATIO * LOAD_RATIO * other->change < own->load;
+            const bool is_still = other->replaced <= 0 && LOAD_RATIO * other->change < load;
             if (is_still || other->limit < first) return true;
         }
     }
     return false;
-}
-
-unsigned hki_replacement_marks(const hki_replacement *r)
-{
-    return (unsigned)hki_replacement_detected(r) | (unsigned)(r->load > 0) << 1;
-}
-
-void hki_replacement_restore(hki_replacement *r, unsigned marks, const double *start,
-                             const double *now, size_t n)
-{
-    if (marks) r->longest = squared_distance(start, now, n);
-    r->was_replaced = marks & 1;
-    r->load = marks & 2 ? r->longest : 0;
 }

@@ -82,8 +82,8 @@ class LocalSGD(Meetings):
             on_backward(self._trained[i], self, LocalSGD._on_backward)
 
     def _on_backward(self, _gradient: Tensor | None) -> None:
-        if not self._detector.step_began:
-            self._detector.begin_step(self._sample())
+        if self._detector.backward is None:
+            self._detector.backward = self._sample()
 
     def state_dict(self) -> dict[str, Any]:
         """Returns this rank's parameters, outer optimizer and step count, for a checkpoint."""
