@@ -26,7 +26,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from . import _call_site, _clock, _compat, _errors, _exit, _pending, _teardown, _threads, _uncaught
+from . import _call_site, _clock, _errors, _exit, _pending, _teardown, _threads, _uncaught
 from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, Routes, library
 
 SLICE_US = 200_000
@@ -193,7 +193,7 @@ class Handle:
         if status == _errors.Mismatch.status:
             text += self.lib.hold.hk_tool_mismatch_lines(self.at).decode(errors="replace")
         self.lib.hold.hk_tool_python_check_interrupt(True)
-        return _compat.exception(self.errors, status, text)
+        return self.errors.get(status, _errors.Error)(text)
 
     def gone(self) -> _errors.Error:
         """The exception for a call after destroy()."""

@@ -20,6 +20,7 @@ except ImportError as error:
         f"hocket.torchft needs torchft 0.2 or later: pip install 'hocket[torchft]' ({error})"
     ) from error
 
+import torch
 import torch.distributed as dist
 
 from ._errors import WaitExpired
@@ -127,7 +128,7 @@ class ProcessGroupHocket(ProcessGroupWrapper):  # type: ignore[misc]
     def set_timeout(self, timeout: timedelta) -> None:
         super().set_timeout(timeout)
         if (group := self._pg) is not None:
-            group._set_default_timeout(timeout)
+            group._get_backend(torch.device("cpu"))._set_default_timeout(timeout)
 
     def getBackendName(self) -> str:
         return "torchft-hocket"

@@ -37,11 +37,12 @@ def test_tensor_data_and_lists_may_be_replaced(tmp_path):
 def coalesce_many_tags(rank, ranks, place):
     start(rank, ranks, place)
     group, count = dist.group.WORLD, 4200
+    backend = group._get_backend(torch.device("cpu"))
     values = torch.arange(count) * rank
-    group.start_coalescing()
+    backend.start_coalescing()
     for tag in range(count) if rank else reversed(range(count)):
         (group.send if rank else group.recv)([values[tag]], 1 - rank, tag)
-    group.end_coalescing().wait()
+    backend.end_coalescing().wait()
     assert torch.equal(values, torch.arange(count))
     dist.destroy_process_group()
 

@@ -32,7 +32,6 @@ from torch.fx.experimental.proxy_tensor import make_fx  # noqa: E402
 
 import hocket  # noqa: E402
 import hocket.torch  # noqa: E402
-from hocket import _compat  # noqa: E402
 from hocket.torch._errors import BY_STATUS  # noqa: E402
 
 
@@ -295,7 +294,6 @@ def test_two_ranks(tmp_path, body):
 
 def test_exceptions_survive_pickle_and_copy():
     errors = [kind("text") for kind in BY_STATUS.values()]
-    errors.append(_compat.exception(BY_STATUS, hocket.PeerLost.status, "1 (pid 7) ended with X"))
     for error in errors:
         error.step = 7
         for again in pickle.loads(pickle.dumps(error)), copy.deepcopy(error):

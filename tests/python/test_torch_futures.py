@@ -144,14 +144,15 @@ def test_a_finished_barrier_keeps_no_earlier_work(tmp_path):
 
 def sparse_while_coalescing(rank, ranks, place):
     group = start(rank, ranks, place)
+    backend = group._get_backend(torch.device("cpu"))
     x = torch.eye(3).to_sparse()
 
     time.sleep(0.1 * rank)
-    group.start_coalescing()
+    backend.start_coalescing()
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         group.allreduce([x])
-    group.end_coalescing().wait()
+    backend.end_coalescing().wait()
     assert torch.equal(x.to_dense(), 2 * torch.eye(3))
     stop()
 

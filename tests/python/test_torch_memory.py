@@ -193,7 +193,7 @@ def child(rank, ranks, place):
                 o.fill_(7)
             os._exit(0)
         assert os.waitpid(pid, 0)[1] == 0 and all((o == 1).all() and not seen(o) for o in others)
-    inside = dist.group.WORLD
+    inside = dist.group.WORLD._get_backend(torch.device("cpu"))
     assert inside.supports_tensor_alloc("cpu") and not inside.supports_tensor_alloc("cuda")
     assert seen(inside.allocate_tensor(MANY, dtype=torch.float32, device=torch.device("cpu")))
     raises(

@@ -46,7 +46,6 @@ dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
 dist.all_reduce(torch.ones(1))
 names = [name for patch in _patches.PATCHES.values() for name in patch.names]
 listed = {(id(owner), key) for owner, key in map(_patches.resolve, names)}
-listed |= {(id(dist.ProcessGroup), name) for name in _patches.ADDED_TO_GROUPS}
 for key, value in snapshot().items():
     inner = value.__func__ if type(value) is staticmethod else value
     is_definition = issubclass(type(inner), (type, type(snapshot)))

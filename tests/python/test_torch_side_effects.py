@@ -24,7 +24,6 @@ from contract import both_backends, both_names, require_native, run, start  # no
 from torch import nn  # noqa: E402
 
 import hocket.torch  # noqa: E402
-from hocket.torch import _patches  # noqa: E402
 
 # The differences that docs/reference/side-effects.md explains, by a name in their row.
 ALWAYS = {
@@ -35,7 +34,7 @@ ALWAYS = {
     "Future.then": "Future.then Future.add_done_callback",
     "ProcessGroup": " ".join(
         f"ProcessGroup.{name}"
-        for name in (*_patches.ADDED_TO_GROUPS, "name", "_get_backend_name", "_register_backend")
+        for name in ("name", "_get_backend_name", "_register_backend")
         + ("_set_default_backend", *(f"_{v}_sequence_number_for_group" for v in ("get", "set")))
     ),
     "_get_ddp_logging_data": "DistributedDataParallel._get_ddp_logging_data",

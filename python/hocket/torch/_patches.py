@@ -173,20 +173,6 @@ PATCHES = {
     ),
 }
 
-# Added to ProcessGroup where it lacks them, because release 0.2's groups had them.
-ADDED_TO_GROUPS = (
-    "allocate_tensor",
-    "end_coalescing",
-    "get_backend",
-    "memory",
-    "start_coalescing",
-    "supports_coalescing",
-    "supports_splitting",
-    "supports_tensor_alloc",
-    "watch_buckets",
-    "_set_default_timeout",
-)
-
 # extension/native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
 
 FRAMES = {

@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 from torch._C._distributed_c10d import AllgatherOptions, Backend
 
-from ... import _compat, _errors, _uncaught
+from ... import _errors, _uncaught
 from ... import _handle as _handles
 from .._compile import leave_alone
 from .._errors import BY_STATUS, Invalid
@@ -33,7 +33,7 @@ extension: Any = _build.load_cached()
 def exception(status: int, message: bytes) -> _errors.Error:
     """Returns the Python exception for a C++ one."""
     _handles.hold_daemon_thread()
-    return _compat.exception(BY_STATUS, status, message.decode(errors="replace"))
+    return BY_STATUS.get(status, _errors.Error)(message.decode(errors="replace"))
 
 
 class _Options(Backend.Options):  # type: ignore[misc]

@@ -2,8 +2,7 @@
 """Lets torch's ProcessGroup answer for a native backend inside it.
 
 torch derives a group's name from a fixed list of types, in which hocket is "custom", and programs
-compare that name. Release 0.2 also offered some methods of the backend on the group itself. Groups
-of other backends behave as before.
+compare that name. Groups of other backends behave as before.
 """
 
 from __future__ import annotations
@@ -27,21 +26,6 @@ def _overridden(original: Callable[[Any], Any], name: str) -> Callable[[Any], An
         return original(group) if backend is None else getattr(backend, name)()
 
     return method
-
-
-class _Added:
-    """An attribute that only groups with a hocket backend have."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    def __get__(self, group: Any, owner: type | None = None) -> Any:
-        if group is None:
-            return self
-        backend = backend_of(group)
-        if backend is None or backend is group:
-            raise AttributeError(f"{type(group).__name__!r} object has no attribute {self._name!r}")
-        return getattr(backend, self._name)
 
 
 def _ddp_logging_data(original: Callable[[Any], Any], _name: str) -> Callable[[Any], Any]:
@@ -69,6 +53,3 @@ def install() -> None:
     _backend_types.install()
     _patches.apply("ddp_logging_data", _ddp_logging_data)
     _patches.apply("split_source", _split_source)
-    for name in _patches.ADDED_TO_GROUPS:
-        if not hasattr(dist.ProcessGroup, name):
-            setattr(dist.ProcessGroup, name, _Added(name))
