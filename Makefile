@@ -230,7 +230,7 @@ aarch64:
 	@scripts/setup aarch64
 	@tests/packaging/aarch64 build-aarch64
 
-# make compat [ARGS="-k trace"]: programs, binaries and files of earlier releases, against this
+# make compat [ARGS="-k trace"]: programs of the last release and files of all, against this
 # build (docs/reference/compatibility.md). Needs the git history.
 compat: all
 	@scripts/setup compat

@@ -341,6 +341,9 @@ elseif(shards GREATER 12)
 endif()
 hocket_pytest_tiers(run_python_torch FILES ${torch_files} SHARDS ${shards} LABEL unsanitized)
 hocket_pytest_tiers(run_python FILES ${python_files} SHARDS 1 LABEL unsanitized)
+# Files of earlier releases. Those that need PyTorch are left to `make compat`.
+hocket_pytest(run_stored_files tests/compat/test_stored_files.py -k "not test_torch")
+set_property(TEST run_stored_files PROPERTY LABELS unsanitized)
 
 set_property(TEST ${SLOW_TESTS} APPEND PROPERTY LABELS slow)
 

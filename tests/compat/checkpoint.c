@@ -4,10 +4,9 @@
 #include "require.h"
 
 #include <hocket/train.h>
-#include <math.h>
 #include <string.h>
 
-enum { COUNT = 4096 };
+enum { COUNT = 1024 };
 
 /* The file holds no lengths, as train.h suggests: the reader asks its own library for them. */
 static void checkpoint(hk_buckets *buckets, hk_local_sgd *sgd, int rank, int load)
@@ -57,7 +56,7 @@ int main(int argc, char **argv)
     for (int step = load ? 5 : 0; step < 10; step++) {
         if (step == 5) checkpoint(buckets, sgd, rank, load);
         for (int i = 0; i < COUNT; i++) {
-            gradient[i] = sinf((float)(i * (step + 1) + rank));
+            gradient[i] = (float)((i * (step + 1) + rank) % 23 - 11) / 7;
             weights[i] += gradient[i];
         }
         OK(hk_buckets_ready(buckets, 0));

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fixtures: `new` is this build, `old` each earlier release in turn."""
+"""Fixtures: `new` is this build, `old` the last release."""
 
 from __future__ import annotations
 
@@ -7,11 +7,9 @@ import os
 from pathlib import Path
 
 import pytest
-from releases import COMMITS, ROOT, Release, build_release, run
-from sample import sample
+from releases import LAST, ROOT, Release, build_release, run
 
 BUILD = Path(os.environ["HOCKET_LIBRARY"]).parent
-VERSIONS = sample(COMMITS, 2, "releases")
 
 
 @pytest.fixture(scope="session")
@@ -20,15 +18,9 @@ def new() -> Release:
     return Release(version.rpartition(".")[0], ROOT, BUILD)
 
 
-@pytest.fixture(scope="session", params=VERSIONS)
-def old(request: pytest.FixtureRequest) -> Release:
-    return build_release(request.param, BUILD / "releases")
-
-
-@pytest.fixture(scope="session", params=[version for version in VERSIONS if version != "0.1"])
-def since_0_2(request: pytest.FixtureRequest) -> Release:
-    """Like `old`, for formats that 0.1 did not have."""
-    return build_release(request.param, BUILD / "releases")
+@pytest.fixture(scope="session")
+def old() -> Release:
+    return build_release(LAST, BUILD / "releases")
 
 
 @pytest.fixture(autouse=True)

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Calls every operation and reduction on two ranks. Rank 0 prints results and statistics, which are
- * the same with every release. NAMES_OF_0_1=1 restricts the source to the API of release 0.1. */
+ * the same with every release. */
 #include "require.h"
 
 #include <hocket/hocket.h>
@@ -20,16 +20,12 @@ static void report_statistics(void)
     hk_stats_t stats[2] = {{.size = sizeof *stats}, {.size = 77}};
     OK(hk_stats(comm, stats));
     REQUIRE(stats[0].size == sizeof *stats && stats[1].size == 77);
-#if NAMES_OF_0_1
-    const hk_link_stats links[] = {stats->self, stats->shm, stats->tcp};
-    REQUIRE(stats->seen_ns >= stats->inside_ns && stats->inside_ns > 0);
-#else
-    const hk_link_stats links[] = {stats->links[0], stats->links[1]};
-#endif
     printf("%" PRIu64 " operations, %" PRIu64 " calls\n", stats->operations, stats->calls);
-    for (size_t i = 0; i < sizeof links / sizeof *links; i++)
-        printf("%" PRIu64 " messages, %" PRIu64 " bytes\n", links[i].messages_sent,
-               links[i].bytes_received);
+#if HK_VERSION >= 200
+    for (int i = 0; i < 2; i++)
+        printf("%" PRIu64 " messages, %" PRIu64 " bytes\n", stats->links[i].messages_sent,
+               stats->links[i].bytes_received);
+#endif
 }
 
 int main(void)
@@ -55,17 +51,7 @@ int main(void)
     report(hk_all_to_all_v(in, counts, NULL, out, counts, NULL, HK_I32, comm, NULL, NULL));
     report(rank ? hk_send(in, 2, HK_I32, 0, comm, NULL, NULL)
                 : hk_recv(out, 2, HK_I32, 1, comm, NULL, NULL));
-#if NAMES_OF_0_1
-    hk_call sum = {.size = sizeof sum,
-                   .send = in,
-                   .recv = out,
-                   .count = 2,
-                   .dtype = HK_I32,
-                   .moment = 1,
-                   .comm = comm};
-    const hk_status status = hk_run(&sum); /* op is zero */
-    report(sum.request ? hk_wait(&sum.request) : status);
-#else
+#if HK_VERSION >= 200 /* 0.1 also wrote a sample of its trace with this program */
     report(hk_gather_v(in, 1, out, counts, NULL, HK_I32, 0, comm, NULL, NULL));
     report(hk_scatter_v(in, counts, NULL, out, 1, HK_I32, 1, comm, NULL, NULL));
 #endif

@@ -29,10 +29,9 @@ else:
 
 with torch.serialization.safe_globals([package.Options]):
     assert torch.load(f"{objects}.options", weights_only=True).transport == "tcp"
-torch.manual_seed(dist.get_rank())
 model = torch.nn.parallel.DistributedDataParallel(torch.nn.Linear(64, 4, bias=False))
 model.register_comm_hook(*torch.load(objects, weights_only=False))
-model(torch.randn(64)).square().sum().backward()
+model(torch.arange(64.0) + dist.get_rank()).sum().backward()
 if dist.get_rank() == 0:
     print(model.module.weight.grad.tolist())
 dist.destroy_process_group()

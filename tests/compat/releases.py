@@ -22,6 +22,7 @@ COMMITS = {
     "0.8": "e6895467",
     "0.9": "8f134f1f",
 }
+LAST = list(COMMITS)[-1]
 
 
 def run(*command: object, **variables: object) -> str:
@@ -46,11 +47,6 @@ class Release:
     @property
     def library(self) -> Path:
         return self.build / "libhocket.so"
-
-    @property
-    def api_flag(self) -> str:
-        major, minor = map(int, self.version.split("."))
-        return f"-DHK_API_VERSION={10000 * major + 100 * minor}"
 
     @property
     def env(self) -> dict[str, object]:

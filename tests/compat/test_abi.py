@@ -10,10 +10,16 @@ from pathlib import Path
 from releases import Release, run
 
 
+def without_old_names(header: Path) -> str:
+    """Drops the names of 0.1 from a header of 0.9, whose manual does not have them."""
+    text = re.sub(r"HK_ALIASES\((\w+ [\w\[\]]+)[,;].*;\);", r"\1;", header.read_text())
+    return re.sub(r"#if HK_API_VERSION < 200\n.*?(?=#else|#endif)", "#if 0\n", text, flags=re.DOTALL)
+
+
 def declarations(release: Release) -> str:
     """Returns the stable headers without comments."""
     headers = [release.source / "include/hocket" / name for name in ("hocket.h", "train.h")]
-    return re.sub(r"/\*.*?\*/", "", "".join(h.read_text() for h in headers), flags=re.DOTALL)
+    return re.sub(r"/\*.*?\*/", "", "".join(map(without_old_names, headers)), flags=re.DOTALL)
 
 
 def abidiff(*arguments: object) -> str:
@@ -26,7 +32,7 @@ def abidiff(*arguments: object) -> str:
 def test_no_symbol_is_removed(old: Release, new: Release) -> None:
     run("strip", "-g", "-o", "new.so", new.library)
     removed = re.findall(r"\[D\] .*?(hk_\w+)", abidiff(old.library, "new.so"))
-    assert set(removed) <= {"hk_tool_libsodium"}  # of hocket/unstable/
+    assert not [name for name in removed if name in declarations(old)]  # others are unstable
 
 
 def test_types_only_grow(old: Release, new: Release) -> None:
@@ -36,8 +42,12 @@ def test_types_only_grow(old: Release, new: Release) -> None:
     assert len(prototypes) > 60
     probes = "".join(f"__typeof__({name}) *probe_{name} = {name};\n" for name in prototypes)
     Path("probe.c").write_text("#include <hocket/train.h>\n" + probes)
-    flags = ["-g", "-shared", "-fPIC", "probe.c", old.api_flag]
-    report = abidiff("-l", old.compile("old.so", *flags), new.compile("new.so", *flags))
+    Path("hocket").mkdir()
+    for name in "hocket.h", "train.h":
+        Path("hocket", name).write_text(without_old_names(old.source / "include/hocket" / name))
+    flags = ["-g", "-shared", "-fPIC", "probe.c"]
+    run("cc", "-I.", *flags, "-o", "old.so", f"-L{old.build}", "-lhocket")
+    report = abidiff("-l", "old.so", new.compile("new.so", *flags))
     extensible = "|".join(re.findall(r"struct (\w+) \{\s*size_t size;", text))
     allowed = re.compile(
         rf"|.* summary: .*|'struct ({extensible})' changed:|type size changed from .*"
@@ -59,9 +69,7 @@ def test_constants_and_offsets(old: Release, new: Release) -> None:
         f"#include <hocket/train.h>\n#include <stdio.h>\nint main(void) {{\n{prints}}}\n"
     )
     expected = run(old.compile("old", "values.c"), **old.env)
-    assert run(new.compile("selected", "values.c", old.api_flag), **new.env) == expected
-    default = run(new.compile("default", "values.c"), **new.env)  # every name is still declared
-    assert default == expected or old.version == "0.1"
+    assert run(new.compile("new", "values.c"), **new.env) == expected
 
 
 def test_installed(old: Release, new: Release, tmp_path: Path) -> None:

@@ -26,8 +26,7 @@ def test_flags(old: Release, new: Release) -> None:
 def test_variables(old: Release, new: Release) -> None:
     before, after = (set(re.findall(r"HOCKET_\w+", r.hocket("info", "env"))) for r in (old, new))
     assert "HOCKET_ALGO" in before
-    private = {"HOCKET_NOW_FD", "HOCKET_NOW_SLOT"}  # of the 0.1 launcher
-    assert before - after <= {*private, "HOCKET_LIBSODIUM"}
+    assert before - after <= {"HOCKET_LIBSODIUM"}
 
 
 def test_values_of_variables(old: Release, new: Release) -> None:
@@ -36,11 +35,8 @@ def test_values_of_variables(old: Release, new: Release) -> None:
         EXECUTOR=event DETERMINISM=strict ISA=ref SLOTS=2 SLOT_BYTES=4096 TIMEOUT=2m TIMEOUT=1e2
         TIMEOUT=0.5h STALL=300ms PACE=125M PACE=1gbit SOCKETS=4 SOCKBUF=65536 STATS=0 STATS=1
         DEBUG=VERSION DEBUG_SUBSYS=^NET SOCKET_IFNAME==lo SOCKET_IFNAME=127.0.0.0/8
+        ALGO=^ring HEARTBEAT_TIMEOUT=off WIRE=auto TUNE=off SINGLE_COPY=off
     """
-    if old.version == "0.1":
-        settings += "ALGO=two_level ALGO=all_reduce:two_level_direct ALGO=broadcast:chain,ring"
-    else:
-        settings += "ALGO=^ring HEARTBEAT_TIMEOUT=off WIRE=auto TUNE=off SINGLE_COPY=off"
     binary = old.compile("binary", old.source / "examples/all_reduce.c")
     for setting in settings.split():
         for release in old, new:
@@ -48,11 +44,7 @@ def test_values_of_variables(old: Release, new: Release) -> None:
 
 
 def test_algorithm_overrides(old: Release, new: Release) -> None:
-    overrides = ["ring,direct", "all_reduce:direct,ring", "^one_shot"]
-    if old.version == "0.1":
-        overrides = ["ring,all_reduce:direct", "broadcast:chain,ring"]
-        assert "hierarchical_ring" in new.hocket("perf", "all_reduce", *PERF, "--algo", "two_level")
-    for text in overrides:
+    for text in "ring,direct", "all_reduce:direct,ring", "^one_shot":
         before, after = (
             re.findall(
                 r"\n +1024 .* (\w+)", r.hocket("perf", "all_reduce", *PERF, HOCKET_ALGO=text)

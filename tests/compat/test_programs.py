@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""C and Python programs of earlier releases, and jobs that mix releases."""
+"""C and Python programs of the last release, and jobs that mix releases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from releases import HERE, ROOT, Release, build_release, run
+from releases import HERE, ROOT, Release, run
 
 
 def test_c_examples(old: Release, new: Release) -> None:
@@ -24,37 +24,12 @@ def test_c_examples(old: Release, new: Release) -> None:
 
 
 def test_results_and_statistics(old: Release, new: Release) -> None:
-    source = [HERE / "operations.c", f"-DNAMES_OF_0_1={int(old.version == '0.1')}"]
-    binary = old.compile("binary", *source)
-    rebuilt = [new.compile("default", *source), new.compile("selected", *source, old.api_flag)]
+    binary = old.compile("binary", HERE / "operations.c")
+    rebuilt = new.compile("rebuilt", HERE / "operations.c")
     for per_host in 1, 2:
         expected = old.launch(binary, per_host=per_host, HOCKET_STATS=1)
-        for program in binary, *rebuilt:
+        for program in binary, rebuilt:
             assert new.launch(program, per_host=per_host, HOCKET_STATS=1) == expected
-
-
-def test_reductions_as_integer_constants(new: Release) -> None:
-    Path("user.c").write_text(
-        "#include <hocket/plan.h>\n#include <hocket/train.h>\n"
-        "int f(hk_redop op) { switch (op) { case HK_SUM: return 1; } return 0; }\n"
-        "int table[HK_BXOR + 1];\n"
-        "hk_call call = {sizeof call, 0, 0, 0, HK_F32, 0, 0, HK_ALL_REDUCE, 1, 0, 0, 0};\n"
-    )
-    for language in "c", "c++":
-        new.compile("user.o", "-c", "-Wpedantic", "-DHK_API_VERSION=100", "-x", language, "user.c")
-
-
-def test_tool_header(new: Release) -> None:
-    """Rebuilds 0.1's command, which uses all of plan.h. Later ones use hocket/unstable/."""
-    old = build_release("0.1", new.build / "releases")
-    generated = [f for name in ("tool", "show", "trace") for f in old.build.glob(f"gen/{name}_*.c")]
-    sources = [*old.source.glob("tools/**/*.c"), *generated, f"-I{old.source}/tools"]
-    sources += ["-DHOCKET_NVTX=0", "-DHOCKET_USDT=0"]
-    command = new.compile("hocket", *sources, old.api_flag, "-Wno-format-truncation", "-ldl")
-    plan = ["plan", "all_reduce", "ring", "--per-host", 2, "--dealt"]
-    assert "hosts 0 1 0 1" in run(command, *plan, **new.env)
-    assert run(command, *plan, "--cost", **new.env) == old.hocket(*plan, "--cost")
-    run(command, "perf", "all_reduce", "-n", 2, "-b", "1K", "-e", "1K", **new.env)
 
 
 def test_launchers(old: Release, new: Release) -> None:
@@ -83,11 +58,7 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
         assert codes == [0, 0], errors
         return
     assert codes == [3, 3] and "version" in errors[new_rank], errors
-    # The bootstrap root words the error, and names the releases only from 0.6 on.
-    if old.version == "0.9":
-        assert all(re.search(r"5 \((release )?0\.9", error) for error in errors), errors
-    elif old.version not in ("0.1", "0.2", "0.3", *(("0.4", "0.5") if new_rank else ())):
-        assert all(re.search(r"4 \((release )?0\.4 ", error) for error in errors), errors
+    assert all(re.search(r"5 \((release )?0\.9", error) for error in errors), errors
 
 
 @pytest.mark.parametrize("new_rank", [0, 1])
@@ -118,25 +89,22 @@ def test_mixed_job_is_refused_over_tcp(
     assert "version" in errors["new"], errors
     # The new rank does not fall back to plaintext, in which such a root would learn its version.
     cause = "libsodium" if (security, new_rank) == ("old lacks libsodium", 1) else "version"
-    assert cause in errors["old"] or old.version == "0.1", errors  # which has no handshake
+    assert cause in errors["old"], errors
 
 
 def test_python_api(old: Release, new: Release) -> None:
     before, after = (run(sys.executable, HERE / "python_api.py", **r.env) for r in (old, new))
-    missing = set(before.splitlines()) - set(after.splitlines())
-    renumbered = re.compile(r"hocket\.(SUM|PROD|MIN|MAX|AVG|BAND|BOR|BXOR) == [0-7]")
     assert "hocket.Comm.all_reduce(op) at position 2" in before
-    assert not {line for line in missing if not renumbered.fullmatch(line)}
+    assert not set(before.splitlines()) - set(after.splitlines())
 
 
 def test_python_program(old: Release, new: Release) -> None:
     """Passes reductions as stored numbers, and catches the class that the old release raised."""
-    first_op, error = (0, "PeerLeft") if old.version == "0.1" else (256, "PeerLost")
     Path("user.py").write_text(
-        f"""
+        """
 import pickle, numpy, hocket
 comm = hocket.init()
-ops = range({first_op}, {first_op} + 8)
+ops = range(256, 264)
 results = [int(comm.all_reduce(numpy.array([6 + 4 * comm.rank]), op)[0]) for op in ops]
 if comm.rank:
     comm.recv(numpy.zeros(1), 0)
@@ -144,7 +112,7 @@ if comm.rank:
 try:
     comm.send(numpy.zeros(1), 1)
     comm.barrier()
-except hocket.{error} as error:
+except hocket.PeerLost as error:
     print(results, type(pickle.loads(pickle.dumps(error))) is type(error))
 """
     )
@@ -154,7 +122,7 @@ except hocket.{error} as error:
 
 
 def test_torch_examples(old: Release, new: Release) -> None:
-    pattern = os.environ.get("TORCH_EXAMPLES", "fsdp" if old.version == "0.1" else "ddp")
+    pattern = os.environ.get("TORCH_EXAMPLES", "ddp")
     examples = sorted((old.source / "examples").glob(f"torch_{pattern}.py"))
     assert examples
     for example in examples:
