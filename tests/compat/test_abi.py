@@ -13,7 +13,9 @@ from releases import Release, run
 def without_old_names(header: Path) -> str:
     """Drops the names of 0.1 from a header of 0.9, whose manual does not have them."""
     text = re.sub(r"HK_ALIASES\((\w+ [\w\[\]]+)[,;].*;\);", r"\1;", header.read_text())
-    return re.sub(r"#if HK_API_VERSION < 200\n.*?(?=#else|#endif)", "#if 0\n", text, flags=re.DOTALL)
+    return re.sub(
+        r"#if HK_API_VERSION < 200\n.*?(?=#else|#endif)", "#if 0\n", text, flags=re.DOTALL
+    )
 
 
 def declarations(release: Release) -> str:
