@@ -73,7 +73,8 @@ for options in "$new" '--ranks 4 --hosts 2+2 --remote-beta 0.25'; do
     check "show $options" '"hosts": .0, 0, 1, 1.*"remoteBeta": 0.25' \
         "hocket show all_reduce ring $options"
 done
-for command in {doctor,explain,plan,show,sim,top,trace}' --link-rate' {doctor,top,trace}' --link'; do
+for command in {doctor,explain,plan,show,sim,top,trace}' --link-rate' \
+    {doctor,top,trace}' --link'; do
     check "$command" 'fast: give .*rate' "hocket $command fast" 2
 done
 for command in 'explain all_reduce 1M' 'sim all_reduce'; do
