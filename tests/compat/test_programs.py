@@ -58,7 +58,7 @@ def test_mixed_job_is_refused(old: Release, new: Release, new_rank: int) -> None
         assert codes == [0, 0], errors
         return
     assert codes == [3, 3] and "version" in errors[new_rank], errors
-    assert all(re.search(r"5 \((release )?0\.9", error) for error in errors), errors
+    assert all(re.search(r"\b5 (\(.*\) )?on the", error) for error in errors), errors
 
 
 @pytest.mark.parametrize("new_rank", [0, 1])
