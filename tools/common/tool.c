@@ -9,7 +9,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <time.h>
 #include <unistd.h>
 
 static const char *command = "hocket";
@@ -298,13 +297,6 @@ void *tool_grow(void *array, size_t n, size_t element_bytes)
     if ((n & (n - 1)) == 0) array = reallocarray(array, 2 * n + 1, element_bytes);
     if (!array) tool_fail(TOOL_COMMUNICATOR, "out of memory");
     return array;
-}
-
-uint64_t tool_now_ns(void)
-{
-    struct timespec t;
-    clock_gettime(CLOCK_MONOTONIC, &t);
-    return (uint64_t)t.tv_sec * 1000000000u + (uint64_t)t.tv_nsec;
 }
 
 int tool_ascending(const void *a, const void *b)

@@ -111,7 +111,6 @@ void *tool_alloc(size_t bytes);
 /* Returns `array` with room for element n. It must have grown only this way, from NULL. */
 void *tool_grow(void *array, size_t n, size_t element_bytes);
 
-uint64_t tool_now_ns(void); /* monotonic */
 /* Compares doubles, for qsort. */
 int tool_ascending(const void *a, const void *b);
 

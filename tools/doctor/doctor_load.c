@@ -44,11 +44,11 @@ void doctor_measure_load(doctor_job *job, doctor_facts *facts)
         facts->busy_percent > 100)
         return;
     long run_ns, wait_ns[2];
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     doctor_read_cpu_times(&run_ns, &wait_ns[0]);
-    while (tool_now_ns() - begin_ns < SAMPLE_US * UINT64_C(1000)) {
+    while (hki_now_ns() - begin_ns < SAMPLE_US * UINT64_C(1000)) {
     }
     doctor_read_cpu_times(&run_ns, &wait_ns[1]);
     facts->wait_percent = (uint32_t)(100 * (uint64_t)(wait_ns[1] - wait_ns[0]) /
-                                     (tool_now_ns() - begin_ns));
+                                     (hki_now_ns() - begin_ns));
 }

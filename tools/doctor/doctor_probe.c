@@ -40,7 +40,7 @@ static void note_error(doctor_result *own, const char *error, uint64_t begin_ns)
 {
     if (*own->error) return;
     snprintf(own->error, sizeof own->error, "%s", error);
-    own->failed_after_us = (tool_now_ns() - begin_ns) / 1000;
+    own->failed_after_us = (hki_now_ns() - begin_ns) / 1000;
 }
 
 /* Returns NULL with an error in `own`. */
@@ -48,7 +48,7 @@ static hk_comm *create(doctor_job *job, bool measure, doctor_result *own)
 {
     hk_config config = HK_CONFIG_INIT;
     hk_comm *comm = NULL;
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     config.timeout_us = hki_min(job->self.init_timeout_us, CONNECT_US) + 1000000;
     config.heartbeat_timeout_us = UINT64_MAX;
     setenv("HOCKET_TUNE", measure ? "" : "off", 1); /* never the rates of a tune file */
@@ -79,7 +79,7 @@ static void exchange(doctor_job *job, hk_comm *comm, uint8_t *buffers, uint64_t 
                      doctor_result *own)
 {
     static const uint8_t message[MESSAGE_BYTES];
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     hk_request *(*requests)[2] = tool_alloc(job->nhosts * sizeof *requests);
     for (uint32_t h = 0; h < job->nhosts; h++) {
         const int peer = (int)job->hosts[h].leader;
@@ -92,7 +92,7 @@ static void exchange(doctor_job *job, hk_comm *comm, uint8_t *buffers, uint64_t 
     for (uint32_t h = 0; h < job->nhosts; h++) {
         bool pending = false;
         for (int i = 0; i < 2; i++) {
-            const uint64_t left_us = wait_us - hki_min((tool_now_ns() - begin_ns) / 1000, wait_us);
+            const uint64_t left_us = wait_us - hki_min((hki_now_ns() - begin_ns) / 1000, wait_us);
             const hk_status status = hk_wait_for(&requests[h][i], left_us);
             pending |= status == HK_WAIT_EXPIRED;
             if (status && status != HK_WAIT_EXPIRED) note_error(own, hk_last_error(comm), begin_ns);
@@ -108,7 +108,7 @@ static void exchange(doctor_job *job, hk_comm *comm, uint8_t *buffers, uint64_t 
 /* Covers the ranks that are not the first of their host. */
 static void reduce(const doctor_job *job, hk_comm *comm, doctor_result *own)
 {
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     const size_t count = 32 << 10; /* enough for all ranks of a host to use the network */
     uint32_t *values = tool_alloc(count * sizeof *values);
     for (size_t i = 0; i < count; i++)
@@ -157,11 +157,11 @@ static bool read_network_fault(hk_comm *comm, doctor_result *own)
 static bool test_loss(doctor_job *job, hk_comm *comm, uint8_t *buffers, doctor_result *own,
                       doctor_result *all)
 {
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     for (int rounds = LOSS_ROUNDS, continues = true; continues; rounds += LOSS_ROUNDS) {
         for (int i = 0; i < LOSS_ROUNDS && leads_host(job) && !own->unreachable; i++)
             exchange(job, comm, buffers, CONNECT_US, own);
-        const uint64_t ms = (tool_now_ns() - begin_ns) / 1000000;
+        const uint64_t ms = (hki_now_ns() - begin_ns) / 1000000;
         const bool has_loss = read_network_fault(comm, own);
         own->continues = ms < MAX_LOSS_TEST_MS &&
                          (has_loss || ms < LOSS_TEST_MS || rounds < LOSS_TEST_ROUNDS);

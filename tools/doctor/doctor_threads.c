@@ -47,10 +47,10 @@ static doctor_thread_load measure(hk_comm *comm, void *data)
 {
     doctor_thread_load load = {0};
     const bool is_warm = reduce_in_background(comm, memset(data, 1, BYTES), 2);
-    const uint64_t before = sent_bytes(comm), begin_ns = tool_now_ns();
+    const uint64_t before = sent_bytes(comm), begin_ns = hki_now_ns();
     const clock_t cpu_before = clock();
     if (!is_warm || !reduce_in_background(comm, data, CALLS)) return load;
-    const double seconds = (double)(tool_now_ns() - begin_ns) / 1e9,
+    const double seconds = (double)(hki_now_ns() - begin_ns) / 1e9,
                  busy = (double)(clock() - cpu_before) / CLOCKS_PER_SEC / seconds;
     const hki_peer *self = comm->routes.peers[comm->routes.shape.rank];
     load.threads = comm->tasks.cache.split_bytes[0] ? self->threads.count : 1;

@@ -72,7 +72,7 @@ static void choose_flows(uplink_probe *p, uint32_t site)
 
 static uint32_t us_since(uint64_t begin_ns)
 {
-    return (uint32_t)((tool_now_ns() - begin_ns) / 1000) + 1;
+    return (uint32_t)((hki_now_ns() - begin_ns) / 1000) + 1;
 }
 
 /* Exchanges the times, which also starts the next step. Returns false if one is 0: a failure. */
@@ -92,7 +92,7 @@ static uint32_t ping(const uplink_probe *p)
     const int peer = (int)(is_sender ? p->flows->to : p->flows->from);
     uint32_t shortest_us = UINT32_MAX;
     for (int i = 0; i < PINGS && (is_sender || rank == p->flows->to); i++) {
-        const uint64_t begin_ns = tool_now_ns();
+        const uint64_t begin_ns = hki_now_ns();
         if ((is_sender && hk_send(p->buffer, 1, HK_U8, peer, p->comm, NULL, NULL)) ||
             hk_recv(p->buffer, 1, HK_U8, peer, p->comm, NULL, NULL) ||
             (!is_sender && hk_send(p->buffer, 1, HK_U8, peer, p->comm, NULL, NULL)))
@@ -106,7 +106,7 @@ static uint32_t ping(const uplink_probe *p)
 /* Returns how long this rank's flows take; 0 after a failure. */
 static uint32_t transfer(const uplink_probe *p)
 {
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     const uint32_t rank = p->job->self.rank;
     hk_request *requests[FLOWS] = {0};
     bool ok = true;

@@ -144,9 +144,9 @@ static void meet(perf_run *r)
         snprintf(forced, sizeof forced, "%s:%s", r->o->name, r->o->algo);
         config.algorithm = forced;
     }
-    const uint64_t begin = tool_now_ns();
+    const uint64_t begin = hki_now_ns();
     perf_must(NULL, "making the communicator", hk_comm_create_env(&r->comm, &config));
-    r->create_us = (double)(tool_now_ns() - begin) / 1e3;
+    r->create_us = (double)(hki_now_ns() - begin) / 1e3;
     r->rank = hk_comm_rank(r->comm);
     r->ranks = hk_comm_ranks(r->comm);
 }

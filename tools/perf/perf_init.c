@@ -41,12 +41,12 @@ static void measure(perf_run *r, const char *what, const char *freeing, maker ma
                       hk_broadcast(&id, &id, sizeof id, HK_U8, 0, r->comm, NULL, NULL));
         }
         perf_must(r->comm, "barrier", hk_barrier(r->comm, NULL, NULL));
-        const uint64_t begin = tool_now_ns();
+        const uint64_t begin = hki_now_ns();
         perf_must(make == create ? NULL : r->comm, what, make(r, &id, &comm));
-        const uint64_t there = tool_now_ns();
+        const uint64_t there = hki_now_ns();
         perf_must(NULL, freeing, hk_comm_destroy(comm));
         made[k] = (double)(there - begin) / 1e3;
-        freed[k] = (double)(tool_now_ns() - there) / 1e3;
+        freed[k] = (double)(hki_now_ns() - there) / 1e3;
     }
     row(r, what, made, ROUNDS);
     row(r, freeing, freed, ROUNDS);

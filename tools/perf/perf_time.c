@@ -67,12 +67,12 @@ void perf_time(const perf_run *r, perf_call call, perf_case *c, double divide, p
         status = call(c);
     if (!status) status = hk_barrier(r->comm, NULL, NULL);
     /* One clock reading ends a call and begins the next, so the times sum to that of the batch. */
-    uint64_t now = tool_now_ns();
+    uint64_t now = hki_now_ns();
     for (size_t k = 0; k < rounds && !status; k++) {
         if (c->refresh) c->refresh(c);
-        const uint64_t before = c->refresh ? tool_now_ns() : now;
+        const uint64_t before = c->refresh ? hki_now_ns() : now;
         status = call(c);
-        now = tool_now_ns();
+        now = hki_now_ns();
         us[k] = (double)(now - before) / 1e3 / divide;
     }
     result->calls += warm_up + rounds;

@@ -383,7 +383,7 @@ static void name_job(launch_job *j)
 {
     unsigned char random[16];
     if (getrandom(random, sizeof random, 0) != (ssize_t)sizeof random)
-        memcpy(random, &(uint64_t[2]){tool_now_ns(), (uint64_t)getpid()}, sizeof random);
+        memcpy(random, &(uint64_t[2]){hki_now_ns(), (uint64_t)getpid()}, sizeof random);
     for (int i = 0; i < 16; i++)
         snprintf(j->id + 2 * i, 3, "%02x", random[i]);
 }
@@ -432,7 +432,7 @@ int launch(const launch_options *o)
     launch_job j = {.o = o,
                     .first_rank = o->node * o->ranks,
                     .code = -1,
-                    .started_ns = tool_now_ns(),
+                    .started_ns = hki_now_ns(),
                     .limit_us = UINT64_MAX,
                     .blame_us = UINT64_MAX,
                     .kill_us = UINT64_MAX};

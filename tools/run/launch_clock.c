@@ -16,9 +16,9 @@ static uint64_t last_reading_us, elapsed_us;
 
 static void advance(bool after_poll)
 {
-    uint64_t now_us = tool_now_ns() / 1000;
+    uint64_t now_us = hki_now_ns() / 1000;
     const bool resumed = sigtimedwait(&resume_signal, NULL, &(struct timespec){0}) == SIGCONT;
-    if (resumed) now_us = tool_now_ns() / 1000; /* the stop may have followed the first reading */
+    if (resumed) now_us = hki_now_ns() / 1000; /* the stop may have followed the first reading */
     const uint64_t interval_us = now_us - last_reading_us;
     const bool suspended = resumed || (after_poll && interval_us > OVERSLEPT_US);
     elapsed_us += suspended && interval_us > TICK_US ? TICK_US : interval_us;
@@ -30,7 +30,7 @@ void launch_clock_start(void)
     sigemptyset(&resume_signal);
     sigaddset(&resume_signal, SIGCONT);
     sigprocmask(SIG_BLOCK, &resume_signal, NULL);
-    last_reading_us = tool_now_ns() / 1000;
+    last_reading_us = hki_now_ns() / 1000;
 }
 
 uint64_t launch_clock_us(void)

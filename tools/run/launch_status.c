@@ -164,7 +164,7 @@ void launch_status_print(const launch_job *j, FILE *to)
     for (size_t i = 0; i < job.n; i++)
         add_record(&rows, &job.ranks[i]);
     flight_job_free(&job);
-    const uint64_t now_us = tool_now_ns() / 1000;
+    const uint64_t now_us = hki_now_ns() / 1000;
     set_delays(&rows, j, now_us);
     qsort(rows.at, rows.n, sizeof *rows.at, slowest_first);
     const bool named = !only_job_communicator(&rows, j);

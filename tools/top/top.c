@@ -78,13 +78,13 @@ static bool is_selected(const flight_jobs *jobs, const flight_job *job)
 
 static void take_snapshot(top_snapshot *s)
 {
-    const uint64_t deadline_us = tool_now_ns() / 1000 + QUERY_BUDGET_US;
+    const uint64_t deadline_us = hki_now_ns() / 1000 + QUERY_BUDGET_US;
     flight_jobs_load(&s->jobs, NULL, 0);
     s->causes = tool_alloc(s->jobs.n * sizeof *s->causes);
     s->n = 0;
     for (flight_job *job = s->jobs.at; job < s->jobs.at + s->jobs.n; job++) {
         if (!is_selected(&s->jobs, job)) continue;
-        const uint64_t now_us = tool_now_ns() / 1000;
+        const uint64_t now_us = hki_now_ns() / 1000;
         const uint64_t left_us = deadline_us > now_us ? deadline_us - now_us : 0;
         flight_job_query(job, QUERIED_CALLS, left_us > LEAST_QUERY_US ? left_us : LEAST_QUERY_US);
         cause_find(&s->causes[s->n++], job);

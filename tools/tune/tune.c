@@ -132,12 +132,12 @@ static int run(int argc, char **argv)
     char error[HK_TOOL_TEXT];
     tool_parse_syntax(&syntax, argc, argv, 0);
     if (given.joined) return tune_rank(&given);
-    const uint64_t end_us = tool_now_ns() / 1000 + given.time_us + MORE_S * 1000000;
+    const uint64_t end_us = hki_now_ns() / 1000 + given.time_us + MORE_S * 1000000;
     if (!tune_save(given.file, NULL, 0, NULL, 0, error)) /* better now than after a minute */
         tool_fail(TOOL_USAGE, "%s", error);
     tune_print_head();
     for (int i = 0; i < given.counts; i++) {
-        const uint64_t now_us = tool_now_ns() / 1000;
+        const uint64_t now_us = hki_now_ns() / 1000;
         const int code = start_ranks(&given, given.ranks[i], end_us > now_us ? end_us - now_us : 1);
         if (code) return code;
     }

@@ -34,14 +34,14 @@ static hk_status communicate(const steps *s, int pattern, size_t bytes)
 /* Returns the time on the slowest rank. */
 static double batch_us(steps *s, int pattern, size_t bytes, int count)
 {
-    const uint64_t begin_ns = tool_now_ns();
+    const uint64_t begin_ns = hki_now_ns();
     for (int step = 0; step < count; step++) {
         memset(s->in, 0x3f + step % 2, bytes);
         tune_must(s->comm, communicate(s, pattern, bytes));
         for (size_t at = 0; at < bytes; at += LINE)
             (void)((volatile uint8_t *)s->out)[at];
     }
-    double us = (double)(tool_now_ns() - begin_ns) / 1e3;
+    double us = (double)(hki_now_ns() - begin_ns) / 1e3;
     tune_must(s->comm, hk_all_reduce(&us, &us, 1, HK_F64, HK_MAX, s->comm, NULL, NULL));
     s->spent_us += us;
     return us;

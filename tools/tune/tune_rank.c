@@ -65,7 +65,7 @@ static void agree(const tune_job *j, double *most, size_t n)
 
 static bool time_is_up(const tune_job *j, double part)
 {
-    double us = (double)(tool_now_ns() - j->begin_ns) / 1e3;
+    double us = (double)(hki_now_ns() - j->begin_ns) / 1e3;
     agree(j, &us, 1);
     return us > part * (double)j->o->time_us;
 }
@@ -132,12 +132,12 @@ static void time_in_turn(const tune_job *j, const tune_case *c, const size_t *wh
             const size_t a = (i + k) % n;
             hk_comm *comm = run.comm = j->by[which[a]];
             tune_must(comm, hk_barrier(comm, NULL, NULL));
-            const uint64_t begin = tool_now_ns();
+            const uint64_t begin = hki_now_ns();
             for (size_t call = 0; call < calls; call++) {
                 tune_must(comm, perf_calls[op](&args));
                 if (barrier) tune_must(comm, hk_barrier(comm, NULL, NULL));
             }
-            times[a][k] = (double)(tool_now_ns() - begin) / 1e3 / (double)calls;
+            times[a][k] = (double)(hki_now_ns() - begin) / 1e3 / (double)calls;
         }
     for (size_t a = 0; a < n; a++) {
         qsort(times[a], rounds, sizeof **times, tool_ascending);
@@ -331,7 +331,7 @@ int tune_rank(const tune_options *o)
 {
     static tune_job j;
     j.o = o;
-    j.begin_ns = tool_now_ns();
+    j.begin_ns = hki_now_ns();
     setenv("HOCKET_TUNE", "off", 1);
     setenv("HOCKET_LOSSLESS", "off", 1); /* the data is artificial */
     unsetenv("HOCKET_ALGO");

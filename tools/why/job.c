@@ -83,7 +83,7 @@ static void take_reply(const hk_flight_peer *peer, const void *reply, size_t len
     const bool is_current = r && r->record && r->record->same_pids;
     if (is_valid && !is_current) {
         record->state = HK_FLIGHT_RUNNING;
-        flight_job_add(query->job, record, NULL)->reply_ns = tool_now_ns() - query->begin_ns;
+        flight_job_add(query->job, record, NULL)->reply_ns = hki_now_ns() - query->begin_ns;
         return;
     }
     hki_free(record);
@@ -128,7 +128,7 @@ static bool has_heard_of_all(const flight_job *job)
 
 static void query_through(flight_job *job, size_t i, uint32_t calls, uint64_t timeout_us)
 {
-    job_query query = {job, tool_now_ns()};
+    job_query query = {job, hki_now_ns()};
     job->lacks_libcrypto |= !hki_query_peers(job->ranks[i].path, 0, calls, timeout_us, take_reply,
                                              &query);
 }
