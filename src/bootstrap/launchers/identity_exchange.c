@@ -4,8 +4,8 @@
 #include <errno.h>
 #include <stdio.h>
 
-/* The frame is a join with a reserved round, so that older releases refuse it by its version. They
- * would drop a new kind of frame without an answer. */
+/* The frame is a join with a reserved round, so that any other release refuses it by its version.
+ * An unknown kind of frame gets no answer. */
 static const hki_handshake_head identity_header = {.version = HKI_HANDSHAKE_VERSION,
                                                    .kind = HKI_JOIN,
                                                    .bytes = HK_TOOL_IDENTITY_BYTES,
