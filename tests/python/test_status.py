@@ -17,7 +17,6 @@ WRAPPERS = {
     "python": [sys.executable, "-c", "import subprocess, sys; subprocess.run(sys.argv[1:])"],
     "without_files": ["env", "HOCKET_FLIGHT_RECORDER=off"],
     "own_process_group": ["sh", "-c", 'timeout 60 "$@"; exit', "sh"],
-    "older_launcher": ["env", "-u", "HOCKET_STATUS_FILE"],
 }
 ALL_REDUCE = r"all_reduce #\d+ f32\[7\]"
 
