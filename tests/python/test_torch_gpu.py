@@ -16,6 +16,7 @@ from torch.distributed.device_mesh import init_device_mesh
 
 import hocket
 import hocket.torch
+from hocket.torch.backend._group import Part
 
 both_names = pytest.mark.parametrize("name", ["hocket", "gloo"])
 Op = dist.ReduceOp
@@ -438,7 +439,7 @@ def refused(rank, ranks, device):
         lambda: dist.all_to_all_single(y, y),
         lambda: dist.send(x, 1 - rank),
         lambda: dist.recv(x),
-        lambda: dist.group.WORLD.all_reduce_encoded([(x, "int8", torch.empty(0))], x),
+        lambda: dist.group.WORLD._reduce_parts([Part(x, x, "int8")], x, x, dist.AllreduceOptions()),
     ):
         with pytest.raises(hocket.Invalid, match="for an NVIDIA GPU, use the native backend"):
             call()

@@ -65,13 +65,6 @@ class Group:
     _pg_options: Any = None
     _is_shut_down = False
 
-    def all_reduce_encoded(
-        self: Any, parts: Sequence[tuple[torch.Tensor, str, torch.Tensor]], result: torch.Tensor
-    ) -> Any:
-        """Sums each (tensor, wire format, residual) in place, behind one Work."""
-        sums = [Part(tensor, tensor, wire, residual=residual) for tensor, wire, residual in parts]
-        return self._reduce_parts(sums, result, result, dist.AllreduceOptions())
-
     def _settle(self, o: Any, joined: Joined, behavior: Behavior) -> None:
         self._behavior = behavior
         self._key, self._store = str(o.group_id), o.store

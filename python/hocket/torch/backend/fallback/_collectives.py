@@ -13,7 +13,7 @@ from __future__ import annotations
 import ctypes
 import threading
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext
 from datetime import timedelta
 from typing import Any, NoReturn
@@ -24,7 +24,6 @@ from torch._C import _distributed_c10d as _c10d
 
 from .... import _threads, _uncaught
 from ...._handle import Handle, Request
-from ...._library import Options
 from ...._tables import CODES
 from .. import _callbacks, _sparse
 from ... import _patches
@@ -35,7 +34,7 @@ from .._group import coalescing_block
 from . import _accesses, _predecessors
 from ._guards import Form, guarded, unsupported
 from ...base._messages import ANY_SOURCE
-from ._options import OptionsAddress, amended, tag_of_types
+from ._options import OptionsAddress, amended, shared_options, tag_of_types
 from ._tensors import (
     MAX,
     NUMBERS,
@@ -77,8 +76,26 @@ _profiled: Callable[[], bool] = torch.autograd._profiler_enabled  # type: ignore
 _PLAIN = {torchs: ours for torchs, ours in OPS.items() if torchs <= MAX}  # for all NUMBERS
 
 
-def _us(limit: timedelta) -> int:
-    return max(int(limit.total_seconds() * 1e6), 1)
+def _limited(limit: timedelta) -> int:
+    """The address of hk_options with that time limit and nothing else."""
+    return shared_options(max(int(limit.total_seconds() * 1e6), 1))
+
+
+def _options(opts: Any) -> int | None:
+    """hk_options for a call, or None: those of the communicator."""
+    limit = opts if isinstance(opts, timedelta) else getattr(opts, "timeout", None)
+    return None if limit is None or limit.days < 0 else _limited(limit)
+
+
+def _in_turn(posts: Iterable[Post | None]) -> Post | None:
+    """Returns what runs these one after another, or None if there are none."""
+    some = list(filter(None, posts))
+
+    def run() -> None:
+        for post in some:
+            post()
+
+    return run if some else None
 
 
 def _counts_joined_ranks() -> bool:
@@ -100,30 +117,13 @@ class Collectives:
         self._order = _callbacks.IssueOrder(handle)
         self._rank, self._size = handle.rank, handle.ranks
         self._count = 0
-        self._limits: dict[int, OptionsAddress] = {}
-        self._tags: dict[int, OptionsAddress] = {}
         self._local = threading.local()
         self._collecting = 0  # threads between start_coalescing and end_coalescing
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
         self._staged_calls: list[Request] = []  # asynchronous operations with staged accesses
         self._in_flight_lock = _threads.Lock()
-        hold = handle.lib.hold
+        self._hold = hold = handle.lib.hold
         self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
-        self._all_reduce = hold.hk_all_reduce
-
-    def _limited(self, us: int) -> int:
-        """The address of hk_options with that time limit and nothing else."""
-        o = self._limits.get(us)
-        if o is None:
-            if len(self._limits) > 1000:
-                self._limits = {}
-            o = self._limits[us] = OptionsAddress(us)
-        return o
-
-    def _options(self, opts: Any) -> int | None:
-        """hk_options for a call, or None: those of the communicator."""
-        limit = opts if isinstance(opts, timedelta) else getattr(opts, "timeout", None)
-        return None if limit is None or limit.days < 0 else self._limited(_us(limit))
 
     def _go(
         self,
@@ -136,36 +136,24 @@ class Collectives:
         options: int | None = -1,
         source: Any = None,
         inputs: LT | None = None,
-        name: str = "",
+        name: str | None = "",
     ) -> HocketWork:
         """Issues, or with asyncOp False runs, one operation.
 
         Under a profiler it is seen as hocket:all_reduce and so on, with the shapes of ``inputs``
-        (None: of ``result``).
+        (None: of ``result``). ``name`` replaces the function's; None means that it has been seen.
         """
+        if _profiled() and name is not None:
+            name = name or function.__name__.removeprefix("hk_").removesuffix("_v")
+            with event(f"{self._title}:{name}", result if inputs is None else inputs):
+                return self._go(
+                    opts, function, call, result, keep, post, options, source, inputs, None
+                )
         if options == -1:
-            options = self._options(opts)
+            options = _options(opts)
         tag = self._tag_of_types((*result, *(inputs or ())))
         if tag and function not in self._point_to_point:
-            keep = [keep]
-            options = amended(options, tag, keep)
-        if not _profiled():
-            return self._issue(opts, function, call, result, keep, post, options, source)
-        name = name or function.__name__.removeprefix("hk_").removesuffix("_v")
-        with event(f"{self._title}:{name}", result if inputs is None else inputs):
-            return self._issue(opts, function, call, result, keep, post, options, source)
-
-    def _issue(
-        self,
-        opts: Any,
-        function: Callable[..., int],
-        call: tuple[Any, ...],
-        result: LT,
-        keep: Any,
-        post: Post | None,
-        options: int | None,
-        source: Any,
-    ) -> HocketWork:
+            options = amended(options, tag)
         if self._collecting or _accesses.current.call.predecessors:
             w = self._together(opts, [((function, *call, options), keep, post)], result, [])
             w._source = source
@@ -175,10 +163,10 @@ class Collectives:
             post = _accesses.current.call.after_sends(post)
         is_async = getattr(opts, "asyncOp", True)
         if is_async or _callbacks.program_key:
-            is_collective, kept = function not in self._point_to_point, [storages(keep)]
+            is_collective, kept = function not in self._point_to_point, storages(keep)
             with self._order.lock:
                 if is_collective:
-                    options = amended(options, self._order.next_tag(), kept)
+                    options = amended(options, self._order.next_tag())
                 request = self._handle.submit(
                     function, *call, options=options, keep=kept, post=post
                 )
@@ -228,9 +216,6 @@ class Collectives:
             self._handle.error_suffixes.setdefault(Mismatch.status, ". Tags stand for dtypes")
         return tag
 
-    def _call(self, name: str) -> Callable[..., int]:
-        return getattr(self._handle.lib.hold, name)
-
     def _type(self, t: Tensor) -> tuple[int, int]:
         """Like movable(). In Gloo's place, an operation without data has one type on all ranks."""
         return (
@@ -260,22 +245,17 @@ class Collectives:
         alike(tensors, what)
         return movable(tensors[0])
 
-    def _by_blocks(self, name: str, counts: list[int], parts: int) -> tuple[Any, Any, Any]:
-        """Returns the function, or its vector variant if the counts differ, its count arguments,
-        and the array that these point to.
-        """
+    def _by_blocks(self, name: str, counts: list[int], parts: int) -> tuple[Any, Any]:
+        """Returns the function, or its vector variant if the counts differ, and its counts."""
         if len(set(counts)) == 1:
-            return self._call(name), (counts[0] * parts,), None
-        array, place = sizes(counts, parts)
-        return self._call(name + "_v"), (place, None), array
+            return getattr(self._hold, name), (counts[0] * parts,)
+        return getattr(self._hold, name + "_v"), (sizes(counts, parts), None)
 
     # ---- Reductions
 
     @guarded("all_reduce", tensors=Form.SINGLE_OR_LIST)
-    def allreduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
+    def allreduce(self, tensors: LT, opts: Any = None) -> HocketWork:
         """In place."""
-        if type(tensors) is not list:
-            tensors = [tensors] if isinstance(tensors, Tensor) else list(tensors)
         if opts is None:
             opts = _AllreduceOptions()
         t = tensors[0]
@@ -300,19 +280,19 @@ class Collectives:
             if self._buckets is not None and is_async:
                 self._buckets.see(t)
             count = t.numel()
-            issued = self._go(opts, self._all_reduce, (at, at, count, code, op), tensors, t)
+            issued = self._go(opts, self._hold.hk_all_reduce, (at, at, count, code, op), tensors, t)
             return for_reducer(issued) if count == 1 and _counts_joined_ranks() else issued
         # The commonest call, as short as it can be: a small all_reduce is mostly interpreter.
         limit = opts.timeout
         self._count += 1
         self._handle.call(
-            self._all_reduce,
+            self._hold.hk_all_reduce,
             at,
             at,
             t.numel(),
             code,
             op,
-            options=None if limit.days < 0 else self._limited(_us(limit)),
+            options=None if limit.days < 0 else _limited(limit),
             keep=t,
         )
         return DONE
@@ -338,7 +318,7 @@ class Collectives:
             self._track(request, tensors, True)
             return work(request, tensors, behavior=self._behavior)
         reduced, keep, post = self._reduced(t, opts, "all_reduce")
-        return self._go(opts, self._all_reduce, reduced, tensors, keep, post)
+        return self._go(opts, self._hold.hk_all_reduce, reduced, tensors, keep, post)
 
     def _reduced(self, t: Tensor, opts: Any, what: str) -> Prepared:
         check(t, what)
@@ -357,11 +337,11 @@ class Collectives:
     def _coalesced(
         self, name: str, issued: list[Prepared], outs: LT, ins: LT, opts: Any, last: Post | None
     ) -> HocketWork:
-        options, function = self._options(opts), self._call(name)
-        batch = []
-        for (call, keep, post), t in zip(issued, ins):
-            tag, kept = self._tag_of_types([t]), [keep]
-            batch.append(((function, *call, amended(options, tag, kept)), kept, post))
+        options, function = _options(opts), getattr(self._hold, name)
+        batch = [
+            ((function, *call, amended(options, self._tag_of_types([t]))), keep, post)
+            for (call, keep, post), t in zip(issued, ins)
+        ]
         return self._together(opts, batch, outs, ins, name, last)
 
     def _together(
@@ -378,18 +358,13 @@ class Collectives:
         Without a ``name`` a profiler has seen each of them already.
         """
         calls, keep = [call for call, _, _ in batch], [k for _, k, _ in batch]
-        some = [p for p in (*(post for _, _, post in batch), last) if p is not None]
-
-        @_accesses.current.call.after_sends
-        def after() -> None:
-            for p in some:
-                p()
-
+        if after := _in_turn([*(post for _, _, post in batch), last]):
+            after = _accesses.current.call.after_sends(after)
         self._count += len(calls)
         collected = self._collected() if self._collecting else None
         if collected is not None and not _accesses.current.call.predecessors:
             collected.extend((call, None, None) for call in calls[1:])
-            collected.append((calls[0], storages((keep, result)), after if some else None))
+            collected.append((calls[0], storages((keep, result)), after))
             self._local.batch.accesses += _accesses.current.call.lasting_accesses()
             self._local.result += result
             return work(None, result)
@@ -401,8 +376,7 @@ class Collectives:
             else nullcontext()
         ):
             is_collective = all(call[0] not in self._point_to_point for call in calls)
-            kept = [storages((keep, result))]
-            request = self._submit_group(calls, kept, after if some else None, is_collective)
+            request = self._submit_group(calls, storages((keep, result)), after, is_collective)
             if not getattr(opts, "asyncOp", True) and collected is None:
                 request.wait()
             else:
@@ -420,7 +394,7 @@ class Collectives:
         gate = _predecessors.Gate(handle) if prepared.is_gated else None
         with self._order.lock:
             tag = self._order.next_tag() if is_collective else 0
-            calls = [(*call, amended(options, tag, kept, gate)) for *call, options in calls]
+            calls = [(*call, amended(options, tag, gate)) for *call, options in calls]
             if not prepared.predecessors:
                 return handle.submit_group(calls, keep=kept, post=post)
             try:
@@ -431,24 +405,18 @@ class Collectives:
         return _predecessors.follow(handle, prepared, gate, issued, post)
 
     @guarded("reduce", tensors=Form.SINGLE)
-    def reduce(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
+    def reduce(self, tensors: LT, opts: Any = None) -> HocketWork:
         """In place on the root; the others' tensors stay as they are."""
-        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        t = tensors[0]
         opts = opts if opts is not None else _c10d.ReduceOptions()
         check(t, "reduce")
         writable(t, "reduce")  # on every rank alike: else the others would be left in it
         code, parts, op = self._reduction(opts, t, "reduce", t.numel())
         root = opts.rootRank
         x, post = target(t, True, "reduce") if root == self._rank else (source(t), None)
-        call = (
-            x.data_ptr(),
-            x.data_ptr() if root == self._rank else 0,
-            x.numel() * parts,
-            code,
-            op,
-            root,
-        )
-        return self._go(opts, self._call("hk_reduce"), call, [t], x, post)
+        into = x.data_ptr() if root == self._rank else 0
+        call = (x.data_ptr(), into, x.numel() * parts, code, op, root)
+        return self._go(opts, self._hold.hk_reduce, call, [t], x, post)
 
     @guarded("reduce_scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
     def reduce_scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
@@ -466,18 +434,16 @@ class Collectives:
         code, of, op = self._reduction(opts, out, "reduce_scatter", sum(counts))
         at, held = joined(parts)
         y, post = target(out, False, "reduce_scatter")
-        function, blocks, array = self._by_blocks("hk_reduce_scatter", counts, of)
+        function, blocks = self._by_blocks("hk_reduce_scatter", counts, of)
         call = (at, y.data_ptr(), *blocks, code, op)
-        return self._go(opts, function, call, outs, (held, y, array), post, inputs=parts)
+        return self._go(opts, function, call, outs, (held, y, blocks), post, inputs=parts)
 
     @guarded("reduce_scatter_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes chunk ``rank`` of the reduction of in_, both taken as flat."""
         opts = opts if opts is not None else _c10d.ReduceScatterOptions()
         call, keep, post = self._reduce_scattered(out, in_, opts)
-        return self._go(
-            opts, self._call("hk_reduce_scatter"), call, [out], keep, post, inputs=[in_]
-        )
+        return self._go(opts, self._hold.hk_reduce_scatter, call, [out], keep, post, inputs=[in_])
 
     def _reduce_scattered(self, out: Tensor, in_: Tensor, opts: Any) -> Prepared:
         alike([out, in_], "reduce_scatter_tensor")
@@ -513,7 +479,7 @@ class Collectives:
         issued = list(map(prepare, targets, ins))
         if len(issued) == 1:
             call, keep, post = issued[0]
-            return self._go(opts, self._call(name), call, outs, keep, post, inputs=ins)
+            return self._go(opts, getattr(self._hold, name), call, outs, keep, post, inputs=ins)
         return self._coalesced(name, issued, outs, ins, opts, last)
 
     # ---- Movement
@@ -541,9 +507,9 @@ class Collectives:
             )
 
     @guarded("broadcast", tensors=Form.SINGLE)
-    def broadcast(self, tensors: LT | Tensor, opts: Any = None) -> HocketWork:
+    def broadcast(self, tensors: LT, opts: Any = None) -> HocketWork:
         """In place."""
-        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        t = tensors[0]
         root = 0
         if isinstance(opts, int):
             root, opts = opts, None
@@ -555,7 +521,7 @@ class Collectives:
         x, post = (source(t), None) if root == self._rank else target(t, False, "broadcast")
         at = x.data_ptr()
         return self._go(
-            opts, self._call("hk_broadcast"), (at, at, x.numel() * parts, code, root), [t], x, post
+            opts, self._hold.hk_broadcast, (at, at, x.numel() * parts, code, root), [t], x, post
         )
 
     @guarded("all_gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
@@ -570,9 +536,9 @@ class Collectives:
         at, held, post = spread(into, "all_gather", (t, into[self._rank]))
         size, before = t.element_size(), sum(counts[: self._rank])
         x = without_overlap(source(t), at, sum(counts) * size, at + before * size)
-        function, blocks, array = self._by_blocks("hk_all_gather", counts, parts)
+        function, blocks = self._by_blocks("hk_all_gather", counts, parts)
         call = (x.data_ptr(), at, *blocks, code)
-        return self._go(opts, function, call, into, (x, held, array), post, inputs=ins)
+        return self._go(opts, function, call, into, (x, held, blocks), post, inputs=ins)
 
     @guarded("all_gather_coalesced", output_lists=Form.LISTS, input_list=Form.LIST)
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
@@ -607,7 +573,7 @@ class Collectives:
     def all_gather_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes every rank's in_ in rank order, both taken as flat."""
         call, keep, post = self._gathered(out, in_)
-        w = self._go(opts, self._call("hk_all_gather"), call, [out], keep, post, inputs=[in_])
+        w = self._go(opts, self._hold.hk_all_gather, call, [out], keep, post, inputs=[in_])
         return self._by_rank(w, self._size, 0)
 
     def _gathered(self, out: Tensor, in_: Tensor) -> Prepared:
@@ -635,23 +601,16 @@ class Collectives:
         opts = opts if opts is not None else _c10d.GatherOptions()
         t, root = ins[0], opts.rootRank
         code, parts = self._own_count_type([t, *(outs[0] if root == self._rank else ())], "gather")
-        x, at, held, post, into = source(t), 0, None, None, []
-        array, place = None, None
+        x, at, held, post, into, counts = source(t), 0, None, None, [], None
         if root == self._rank:
             into = outs[0]
             self._parts(into, "gather")
             self._own_size(t, into, "gather", "input", "output")
             at, held, post = spread(into, "gather", (t, into[self._rank]))
-            array, place = sizes([o.numel() for o in into], parts)
-        return self._go(
-            opts,
-            self._call("hk_gather_v"),
-            (x.data_ptr(), t.numel() * parts, at, place, None, code, root),
-            into,
-            (x, held, array),
-            post,
-            inputs=ins,
-        )
+            counts = sizes([o.numel() for o in into], parts)
+        call = (x.data_ptr(), t.numel() * parts, at, counts, None, code, root)
+        keep = x, held, counts
+        return self._go(opts, self._hold.hk_gather_v, call, into, keep, post, inputs=ins)
 
     @guarded("scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
     def scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
@@ -659,25 +618,18 @@ class Collectives:
         between ranks.
         """
         opts = opts if opts is not None else _c10d.ScatterOptions()
-        out, root, at, held = outs[0], opts.rootRank, 0, None
-        array, place = None, None
+        out, root, at, held, counts = outs[0], opts.rootRank, 0, None, None
         blocks = ins[0] if root == self._rank else []
         code, parts = self._own_count_type([out, *blocks], "scatter")
         if root == self._rank:
             self._parts(ins[0], "scatter")
             self._own_size(out, ins[0], "scatter", "output", "input")
             at, held = joined(ins[0])
-            array, place = sizes([i.numel() for i in ins[0]], parts)
+            counts = sizes([i.numel() for i in ins[0]], parts)
         y, post = target(out, False, "scatter")
-        return self._go(
-            opts,
-            self._call("hk_scatter_v"),
-            (at, place, None, y.data_ptr(), y.numel() * parts, code, root),
-            outs,
-            (held, y, array),
-            post,
-            inputs=[t for of_root in ins for t in of_root],
-        )
+        call = (at, counts, None, y.data_ptr(), y.numel() * parts, code, root)
+        keep, inputs = (held, y, counts), [t for of_root in ins for t in of_root]
+        return self._go(opts, self._hold.hk_scatter_v, call, outs, keep, post, inputs=inputs)
 
     @guarded("all_to_all_single", output=Form.TENSOR, input=Form.TENSOR)
     def all_to_all_single(
@@ -701,14 +653,12 @@ class Collectives:
         ):
             self._rows(x, [], "input")
             call = (x.data_ptr(), y.data_ptr(), x.numel() // self._size * parts, code)
-            return self._go(
-                opts, self._call("hk_all_to_all"), call, [out], (x, y), post, inputs=[in_]
-            )
-        sent, sent_at = sizes(self._rows(x, in_splits, "input"), parts)
-        got, got_at = sizes(self._rows(y, out_splits, "output"), parts)
-        call = (x.data_ptr(), sent_at, None, y.data_ptr(), got_at, None, code)
+            return self._go(opts, self._hold.hk_all_to_all, call, [out], (x, y), post, inputs=[in_])
+        sent = sizes(self._rows(x, in_splits, "input"), parts)
+        got = sizes(self._rows(y, out_splits, "output"), parts)
+        call = (x.data_ptr(), sent, None, y.data_ptr(), got, None, code)
         return self._go(
-            opts, self._call("hk_all_to_all_v"), call, [out], (x, y, sent, got), post, inputs=[in_]
+            opts, self._hold.hk_all_to_all_v, call, [out], (x, y, sent, got), post, inputs=[in_]
         )
 
     def _rows(self, t: Tensor, splits: list[int], side: str) -> list[int]:
@@ -736,18 +686,11 @@ class Collectives:
         code, parts = self._own_count_type([*outs, *ins], "all_to_all")
         from_, held = joined(ins)
         to, room, post = spread(outs, "all_to_all")
-        sent, sent_at = sizes([t.numel() for t in ins], parts)
-        got, got_at = sizes([t.numel() for t in outs], parts)
-        call = (from_, sent_at, None, to, got_at, None, code)
-        return self._go(
-            opts,
-            self._call("hk_all_to_all_v"),
-            call,
-            outs,
-            (held, room, sent, got),
-            post,
-            inputs=ins,
-        )
+        sent = sizes([t.numel() for t in ins], parts)
+        got = sizes([t.numel() for t in outs], parts)
+        call = (from_, sent, None, to, got, None, code)
+        keep = held, room, sent, got
+        return self._go(opts, self._hold.hk_all_to_all_v, call, outs, keep, post, inputs=ins)
 
     @guarded("barrier")
     def barrier(self, opts: Any = None, timeout: timedelta | None = None) -> HocketWork:
@@ -764,28 +707,27 @@ class Collectives:
 
         opts = opts if opts is not None else timeout
         post = complete_earlier if earlier else None
-        return self._go(opts, self._call("hk_barrier"), (), [], post=post)
+        return self._go(opts, self._hold.hk_barrier, (), [], post=post)
 
     # ---- Point to point
 
     @guarded("send", tensors=Form.SINGLE)
-    def send(self, tensors: LT | Tensor, dst: int, tag: int = 0) -> HocketWork:
+    def send(self, tensors: LT, dst: int, tag: int = 0) -> HocketWork:
         """Matched in order by (source, tag)."""
-        t = tensors if isinstance(tensors, Tensor) else tensors[0]
+        t = tensors[0]
         check(t, "send")
         code, parts = movable(t)
         self._set_envelope("send", dst, tag)
         x = source(t)
         call = (x.data_ptr(), x.numel() * parts, code, dst)
-        return self._go(None, self._call("hk_send"), call, [t], x, options=self._tagged(tag))
+        return self._go(None, self._hold.hk_send, call, [t], x, options=self._tagged(tag))
 
     @guarded("recv", tensors=Form.SINGLE)
-    def recv(self, tensors: LT | Tensor, src: int, tag: int = 0) -> HocketWork:
+    def recv(self, tensors: LT, src: int, tag: int = 0) -> HocketWork:
         """Fills the tensor."""
-        t = tensors if isinstance(tensors, Tensor) else tensors[0]
-        function, call, y, post = self._receive(t, src, tag)
+        function, call, y, post = self._receive(tensors[0], src, tag)
         options = self._tagged(tag)
-        return self._go(None, function, call, [t], y, post, options, source=src, name="recv")
+        return self._go(None, function, call, tensors, y, post, options, source=src, name="recv")
 
     def _set_envelope(self, name: str, peer: int, tag: int) -> None:
         if self._behavior.independent_messages:
@@ -799,46 +741,31 @@ class Collectives:
         y, post = target(t, False, "recv")
         call = (y.data_ptr(), y.numel() * parts, code, src)
         if not self._behavior.short_messages:
-            return self._call("hk_recv"), call, y, post
+            return self._hold.hk_recv, call, y, post
         if not post:
-            return self._call("hk_recv_max"), (*call, None), y, None
+            return self._hold.hk_recv_max, (*call, None), y, None
         received = ctypes.c_size_t()
         post = with_rest(t, y, received, post)
-        return self._call("hk_recv_max"), (*call, ctypes.addressof(received)), (y, received), post
+        return self._hold.hk_recv_max, (*call, ctypes.addressof(received)), (y, received), post
 
     @guarded("recv", tensors=Form.SINGLE)
-    def recv_anysource(self, tensors: LT | Tensor, tag: int = 0) -> HocketWork:
+    def recv_anysource(self, tensors: LT, tag: int = 0) -> HocketWork:
         """From whoever is first; the Work's source_rank() tells."""
-        t = tensors if isinstance(tensors, Tensor) else tensors[0]
-        function, call, y, post = self._receive(t, ANY_SOURCE, tag)
+        function, call, y, post = self._receive(tensors[0], ANY_SOURCE, tag)
         found = ctypes.c_int(-1)
         self._tagged(tag)  # is it one?
-        options = Options(ctypes.sizeof(Options))
-        options.tag, options.source = tag, ctypes.addressof(found)
+        options = OptionsAddress(0, tag, source=ctypes.addressof(found))
         return self._go(
-            None,
-            function,
-            call,
-            [t],
-            (y, found, options),
-            post,
-            options=ctypes.addressof(options),
-            source=found,
-            name="recvAnySource",
+            None, function, call, tensors, (y, found), post, options, found, name="recvAnySource"
         )
 
     def _tagged(self, tag: int) -> int | None:
         """hk_options with a tag."""
         if not tag:
             return None
-        o = self._tags.get(tag)
-        if o is None:
-            if len(self._tags) > 4096:
-                self._tags = {}
-            if not -1 << 31 <= tag < 1 << 31:  # ctypes would cut it off
-                raise Invalid(f"rank {self._rank}: tag {tag} does not fit into 32 bits")
-            o = self._tags[tag] = OptionsAddress(0, tag)
-        return o
+        if not -1 << 31 <= tag < 1 << 31:  # ctypes would cut it off
+            raise Invalid(f"rank {self._rank}: tag {tag} does not fit into 32 bits")
+        return shared_options(0, tag)
 
     # ---- Several operations as one
 
@@ -863,15 +790,9 @@ class Collectives:
         local, outer = self._local, getattr(_accesses.current, "call", None)
         if local.collected:
             calls, kept, posts = map(list, zip(*local.collected))
-            some = [post for post in posts if post]
             is_collective = all(call[0] not in self._point_to_point for call in calls)
-
-            def after() -> None:
-                for post in some:
-                    post()
-
             _accesses.current.call = batch = local.batch
-            batch.request = self._submit_group(calls, kept, after if some else None, is_collective)
+            batch.request = self._submit_group(calls, kept, _in_turn(posts), is_collective)
             self._track(batch.request, local.result, is_collective)
             local.requests.append(batch.request)
             _accesses.current.call = outer

@@ -55,7 +55,7 @@ def guarded(what: str, **forms: Form) -> Callable[[_Method], _Method]:
     """Decorates an operation of the group, which messages call ``what``.
 
     ``forms`` describes its leading arguments, under torch's names for them. The operation receives
-    only tensors that have their own memory.
+    only tensors that have their own memory, in a list wherever the form allows one.
     """
     expected = tuple(forms.items())
 
@@ -120,7 +120,8 @@ def _argument(rank: int, what: str, name: str, form: Form, value: Any) -> Any:
     """Returns ``value`` with its tensors unwrapped, if it has the expected form."""
     if isinstance(value, Tensor):
         if form in (Form.TENSOR, Form.SINGLE, Form.SINGLE_OR_LIST):
-            return _unwrapped(rank, what, name, value)
+            t = _unwrapped(rank, what, name, value)
+            return t if form is Form.TENSOR else [t]
         # Indexing would succeed, and take the tensor's rows for the list.
         feature = f"a tensor in '{name}' in place of {form.value}"
         raise unsupported(rank, what, feature, f"call dist.{what}")

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import ctypes
+import functools
 from collections.abc import Sequence
 from typing import Any
 
@@ -21,26 +22,27 @@ class OptionsAddress(int):
 
     options: Options
 
-    def __new__(cls, timeout_us: int, tag: int = 0) -> OptionsAddress:
-        options = Options(ctypes.sizeof(Options), timeout_us)
-        options.tag = tag
+    def __new__(cls, timeout_us: int = 0, tag: int = 0, **fields: Any) -> OptionsAddress:
+        options = Options(ctypes.sizeof(Options), timeout_us, tag=tag, **fields)
         address = super().__new__(cls, ctypes.addressof(options))
         address.options = options
         return address
 
 
-def amended(options: int | None, tag: int, keep: list[Any], gate: Gate | None = None) -> int | None:
+shared_options = functools.lru_cache(4096)(OptionsAddress)  # never to be modified
+
+
+def amended(options: int | None, tag: int, gate: Gate | None = None) -> int | None:
     """Returns the address of hk_options that are like these, with that tag and gate added."""
     if not tag and not gate:
         return options
-    copy = Options(ctypes.sizeof(Options))
+    copy = OptionsAddress()
     if options:
-        ctypes.memmove(ctypes.addressof(copy), options, ctypes.sizeof(Options))
-    copy.tag |= tag
+        ctypes.memmove(copy, options, ctypes.sizeof(Options))
+    copy.options.tag |= tag
     if gate:
-        gate.add_to(copy)
-    keep.append(copy)
-    return ctypes.addressof(copy)
+        gate.add_to(copy.options)
+    return copy
 
 
 def tag_of_types(tensors: Sequence[torch.Tensor], ignores_empty: bool) -> int:

@@ -9,7 +9,6 @@ Backend only in a group that has other devices too.
 
 from __future__ import annotations
 
-import ctypes
 import functools
 import os
 from collections.abc import Callable, Sequence
@@ -19,7 +18,6 @@ from typing import Any
 import torch
 from torch._C import _distributed_c10d as _c10d
 
-from .... import _library
 from ...._handle import exit_hooks
 from ... import _patches
 from ...base._behavior import Behavior
@@ -27,6 +25,7 @@ from .. import _reconfigure, _shrink
 from .._group import Group, Joined, Part
 from . import _accesses, _work
 from ._collectives import Collectives
+from ._options import OptionsAddress
 from ._tensors import check
 
 exit_hooks.append(_work.stop)  # after the groups have been closed
@@ -89,16 +88,17 @@ class PythonGroup(Group, Collectives):
             _accesses.report([in_], is_write=False, is_staged=False)
             _accesses.report([out], is_write=True, is_staged=False)
             _accesses.report(targets, is_write=True, is_staged=True)
-            options = _library.Options(ctypes.sizeof(_library.Options))
-            options.wire = wire.encode()
-            options.algorithm = algorithm and algorithm.encode()
-            options.residual = None if residual is None else residual.data_ptr()
-            call = self._call(name), in_.data_ptr(), out.data_ptr(), out.numel(), code, op
+            options = OptionsAddress(
+                wire=wire.encode(),
+                algorithm=algorithm and algorithm.encode(),
+                residual=None if residual is None else residual.data_ptr(),
+            )
+            call = getattr(self._hold, name), in_.data_ptr(), out.data_ptr(), out.numel(), code, op
             post = None
             if targets:
                 pieces = out.split([t.numel() for t in targets])
                 post = functools.partial(torch._foreach_copy_, targets, pieces)
-            batch.append(((*call, ctypes.addressof(options)), (out, in_, residual, options), post))
+            batch.append(((*call, options), (out, in_, residual, options), post))
         return self._together(opts, batch, [result], [whole], name)
 
     def _set_sequence_number_for_group(self) -> None:
@@ -156,24 +156,12 @@ class ProcessGroup(PythonGroup, _c10d.ProcessGroup):  # type: ignore[misc]
         self._desc = desc
 
     _set_group_name, _set_group_desc = setGroupName, setGroupDesc
-
-    @property
-    def group_name(self) -> str:
-        return self._name
-
-    @property
-    def group_desc(self) -> str:
-        return self._desc
+    group_name, group_desc = property(getGroupName), property(getGroupDesc)
+    _get_backend, _get_backend_name = Group.get_backend, Group.name
 
     @property
     def _device_types(self) -> list[torch.device]:
         return [torch.device("cpu")]
-
-    def _get_backend(self, device: Any) -> ProcessGroup:
-        return self
-
-    def _get_backend_name(self) -> str:
-        return self._behavior.name
 
     def _has_hooks(self) -> bool:
         return False

@@ -16,7 +16,7 @@ import torch
 from torch import Tensor
 
 from ...._library import library
-from ...._tables import BOOLEAN_OPS, CODES, SIZES, Op
+from ...._tables import BOOLEAN_OPS, CODES, Op
 from ..._errors import BY_STATUS, Invalid, Unsupported
 from ._accesses import current, find_aliases, report
 from ._guards import USE_NATIVE
@@ -30,28 +30,15 @@ def _torchs(name: str) -> str:
     return {"i": "int", "u": "uint", "f": "float", "bf": "bfloat"}[kind] + name[len(kind) :]
 
 
-# What reductions compute on as it is: hk_dtype by torch.dtype, of those that this torch has.
-NUMBERS: dict[torch.dtype, int] = {
-    getattr(torch, _torchs(name)): code
-    for name, code in CODES.items()
-    if hasattr(torch, _torchs(name))
-}
+# What reductions compute on as it is: hk_dtype by torch.dtype.
+NUMBERS = {getattr(torch, _torchs(name)): code for name, code in CODES.items()}
 _BY_SIZE = {1: (CODES["u8"], 1), 2: (CODES["u16"], 1), 4: (CODES["u32"], 1), 8: (CODES["u64"], 1)}
 _FLOATS = {code for dtype, code in NUMBERS.items() if dtype.is_floating_point}
 
 # torch's numbers of reductions and ours (hocket.Op).
 SUM, AVG, PRODUCT, MIN, MAX, BAND, BOR, BXOR, PREMUL_SUM = range(9)
-OPS = {
-    SUM: int(Op.SUM),
-    PRODUCT: int(Op.PROD),
-    MIN: int(Op.MIN),
-    MAX: int(Op.MAX),
-    AVG: int(Op.AVG),
-    BAND: int(Op.BAND),
-    BOR: int(Op.BOR),
-    BXOR: int(Op.BXOR),
-}
 _NAMES = ("SUM", "AVG", "PRODUCT", "MIN", "MAX", "BAND", "BOR", "BXOR", "PREMUL_SUM")
+OPS = {torchs: int(Op[_NAMES[torchs].replace("PRODUCT", "PROD")]) for torchs in range(PREMUL_SUM)}
 _OF_BOOLS = {torchs: int(BOOLEAN_OPS[Op(ours)]) for torchs, ours in OPS.items() if torchs != AVG}
 
 
@@ -110,7 +97,10 @@ def reduction(reduce_op: Any, t: Tensor, what: str) -> tuple[int, int, int]:
             raise Unsupported(
                 f"{what}: Cannot use ReduceOp.PREMUL_SUM with integral dtype {t.dtype}"
             )
-        return code, parts, _premul(reduce_op)
+        if (factor := getattr(reduce_op, "factor", None)) is None:
+            factor = reduce_op.__getstate__()[1]
+        factor = factor.item() if isinstance(factor, Tensor) else factor
+        return code, parts, _premul_sum(float(factor).hex())
     return code, parts, OPS[op]
 
 
@@ -127,13 +117,6 @@ def _premul_sum(factor: str) -> _PremulSum:
     if status := library().hold.hk_op_premul_sum(float.fromhex(factor), ctypes.addressof(slot)):
         raise BY_STATUS[status](library().last_error())
     return _PremulSum(slot.value)
-
-
-def _premul(reduce_op: Any) -> int:
-    factor = getattr(reduce_op, "factor", None)
-    if factor is None:
-        factor = reduce_op.__getstate__()[1]
-    return _premul_sum(float(factor.item() if isinstance(factor, Tensor) else factor).hex())
 
 
 def _in_order(t: Tensor) -> bool:
@@ -315,15 +298,6 @@ def spread(
     return flat.data_ptr(), (flat, tensors), back
 
 
-def sizes(counts: Sequence[int], parts: int) -> tuple[Any, int]:
-    """An array of size_t for the library, and its address.
-
-    It must be kept until the operation is finished.
-    """
-    array = (ctypes.c_size_t * len(counts))(*(c * parts for c in counts))
-    return array, ctypes.addressof(array)
-
-
-assert all(
-    SIZES[code] == torch.empty((), dtype=dtype).element_size() for dtype, code in NUMBERS.items()
-)
+def sizes(counts: Sequence[int], parts: int) -> Any:
+    """An array of size_t for the library. It must be kept until the operation is finished."""
+    return (ctypes.c_size_t * len(counts))(*(c * parts for c in counts))

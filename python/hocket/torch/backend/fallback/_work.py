@@ -39,24 +39,9 @@ _THREAD_NAME = "hocket-futures"
 _OLD = torch_version() < (2, 7)
 _kept: deque[HocketWork] = deque(maxlen=65536)
 _fresh: deque[HocketWork] = deque()
-
-
-class _Finished:
-    """Stands for the request of an operation that ended well before its call returned."""
-
-    done = True
-
-    def poll(self) -> bool:
-        return True
-
-    def wait(self, seconds: float | None = None) -> None:
-        return None
-
-    def failure(self) -> None:
-        return None
-
-
-_FINISHED = _Finished()
+# Stands for the request of an operation that ended well before its call returned.
+_FINISHED = Request(None, None, None)  # type: ignore[arg-type]
+_FINISHED.done = True
 
 
 class HocketWork(_Base):
