@@ -15,15 +15,15 @@ from typing import Any
 from . import _clock, _errors, _threads, _values
 from ._comm import Comm
 from ._handle import Handle
-from ._library import Config, Id, library
+from ._library import Config, Id, check, library
 
 
 def config(
-    timeout: float | None,
-    init_timeout: float | None,
-    transport: str | None,
-    algorithm: str | None,
-    determinism: str | None,
+    timeout: float | None = None,
+    init_timeout: float | None = None,
+    transport: str | None = None,
+    algorithm: str | None = None,
+    determinism: str | None = None,
     wire: str | None = None,
     heartbeat_timeout: float | None = None,
     eager_limit: int | None = None,
@@ -56,10 +56,8 @@ def config(
 
 def _new_id(create: Callable[[int], int]) -> bytes:
     made = Id()
-    status = create(ctypes.addressof(made))
-    if status:
-        raise _errors.BY_STATUS.get(status, _errors.Error)(library().last_error())
-    return ctypes.string_at(ctypes.addressof(made), 128)
+    check(create(ctypes.addressof(made)))
+    return bytes(made)
 
 
 def create_id() -> bytes:
@@ -97,13 +95,11 @@ def meet(
     then, each time after the seconds that it returned.
     """
     at, lib = ctypes.c_void_p(), library()
-    outcome: list[tuple[int, str]] = []
     raised: list[BaseException] = []
 
     def body() -> None:
         try:
-            status = create(ctypes.addressof(at))
-            outcome.append((status, lib.last_error() if status else ""))
+            check(create(ctypes.addressof(at)), errors)
         except BaseException as e:  # raised again by the caller
             raised.append(e)
 
@@ -121,10 +117,7 @@ def meet(
         _threads.start(discard)
         raise
     if raised:
-        raise raised[0]
-    status, text = outcome[0]
-    if status:
-        raise errors.get(status, _errors.Error)(text)
+        raise raised.pop()
     assert at.value is not None
     return Handle(at.value, errors)
 

@@ -712,7 +712,13 @@ class Request:
 
         Raises its failure; WaitExpired after ``seconds``, which leaves the operation as it is.
         """
-        if not self.done and not self._block(seconds):
+        if not self.done:
+            try:
+                self.waiter = _threads.get_ident()
+                self.outlast(seconds)
+            finally:
+                self.waiter = 0
+        if not self.done:
             handle = self._handle
             if os.getpid() != handle.pid:
                 raise handle.errors[_errors.Forked.status](
@@ -725,13 +731,6 @@ class Request:
         if self._failure is not None:
             hold_daemon_thread()
             raise self._failure
-
-    def _block(self, seconds: float | None) -> bool:
-        try:
-            self.waiter = _threads.get_ident()
-            return self.outlast(seconds)
-        finally:
-            self.waiter = 0
 
     def rest(self) -> None:
         """Waits like outlast(None), asleep without the GIL: what moves is moved by the library's

@@ -9,7 +9,6 @@ from typing import Any
 from . import _bootstrap
 from ._comm import Comm
 from ._library import library
-from ._oob import _config
 from ._recovery import check_unsigned, parse_id
 
 
@@ -20,6 +19,7 @@ def join(rank: int, ranks: int, id: bytes, **settings: Any) -> Comm:
     """
     check_unsigned("join: rank", rank)
     check_unsigned("join: ranks", ranks)
-    given, config = ctypes.byref(parse_id("join: id", id)), ctypes.byref(_config(settings))
+    given = ctypes.byref(parse_id("join: id", id))
+    config = ctypes.byref(_bootstrap.config(**settings))
     grow = library().free.hk_comm_grow
     return Comm(_bootstrap.meet(lambda at: grow(None, ranks, given, rank, at, config)))

@@ -129,7 +129,6 @@ _TAIL = [_P, _P, _P]  # comm, options, request
 _OP = _N  # hk_redop
 # name -> (result, arguments)
 _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
-    "hk_status_name": (c_char_p, [_I]),
     "hk_version": (_I, []),
     "hk_tool_name_is": (_I, [c_char_p, c_char_p]),
     "hk_tool_size": (_I, [c_char_p, _P]),
@@ -298,6 +297,12 @@ def library() -> Library:
             if _loaded is None:
                 _loaded = _load()
     return _loaded
+
+
+def check(status: int, errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS) -> None:
+    """Raises the calling thread's last failure, unless ``status`` is 0."""
+    if status:
+        raise errors.get(status, _errors.Error)(library().last_error())
 
 
 def _load() -> Library:

@@ -5,23 +5,17 @@ from __future__ import annotations
 
 import ctypes
 import importlib
-import inspect
 from collections.abc import Callable, Iterable
 from typing import Any
 
 from . import _bootstrap, _errors
 from ._comm import Comm
 from ._handle import Handle
-from ._library import Config, library
+from ._library import check, library
 
 _ALL_GATHER_FN = ctypes.CFUNCTYPE(  # hk_oob_all_gather_fn
     ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p
 )
-
-
-def _config(settings: dict[str, Any]) -> Config:
-    names = inspect.signature(_bootstrap.config).parameters
-    return _bootstrap.config(**{**dict.fromkeys(names), **settings})
 
 
 def init_oob(
@@ -52,14 +46,14 @@ def init_oob(
             return 1
         return 0
 
-    lib, at, config = library(), ctypes.c_void_p(), _config(settings)
+    lib, at, config = library(), ctypes.c_void_p(), _bootstrap.config(**settings)
     status = lib.free.hk_comm_create_oob(
         ctypes.byref(at), ranks, rank, _ALL_GATHER_FN(callback), None, ctypes.byref(config)
     )
     if raised:
         raise raised[0]
-    if at.value is None:
-        raise _errors.BY_STATUS.get(status, _errors.Error)(lib.last_error())
+    check(status)
+    assert at.value is not None
     return Comm(Handle(at.value))
 
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from . import _errors, _threads, _variables
 from ._handle import Handle
-from ._library import Config, Id
+from ._library import Config, Id, check
 
 _POLL_SECONDS = 0.05
 _INT_BITS = 31
@@ -60,8 +60,7 @@ def _replace(old: Handle, call: Callable[[int], int]) -> Handle | None:
             with old._lock:  # keeps destroy() out
                 if not old.at:
                     raise old.gone()
-                if status := call(ctypes.addressof(new)):
-                    raise old.errors.get(status, _errors.Error)(old.lib.last_error())
+                check(call(ctypes.addressof(new)), old.errors)
         except BaseException as e:  # raised again by the caller
             errors.append(e)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import _bootstrap, _errors, _exit, _handle, _identity, _uncaught, _values
-from .._library import Config, library
+from .._library import Config, check, library
 from . import _private
 
 _XLA_TIMEOUT_S = 1800
@@ -40,19 +40,14 @@ def _config() -> Config:
     flags = re.findall(r"xla_cpu_collective_timeout_seconds=(\d+)", os.getenv("XLA_FLAGS", ""))
     seconds = int(flags[-1]) if flags else _XLA_TIMEOUT_S
     given = _values.getenv("HOCKET_TIMEOUT")
-    return _bootstrap.config(None if given else seconds, None, None, None, None)
-
-
-def _check(status: int) -> None:
-    if status:
-        raise _errors.BY_STATUS.get(status, _errors.Error)(library().last_error())
+    return _bootstrap.config(None if given else seconds)
 
 
 def _create(ranks: list[int], total: int) -> Any:
     comms, config = (ctypes.c_void_p * len(ranks))(), _config()
     store, process, processes = _private.coordinator()
     if processes == 1:
-        _check(library().free.hk_comm_create_local_config(comms, total, ctypes.byref(config)))
+        check(library().free.hk_comm_create_local_config(comms, total, ctypes.byref(config)))
         return comms
     # Under `hocket run --nodes`, another job's node may have reached the coordinator.
     own = _identity.read(process, processes) if "HOCKET_COMMAND" in os.environ else _identity.NONE
@@ -65,7 +60,7 @@ def _create(ranks: list[int], total: int) -> Any:
 
     def join(index: int) -> None:
         at = ctypes.addressof(comms) + index * ctypes.sizeof(ctypes.c_void_p)
-        _check(_bootstrap.create_at(at, ranks[index], total, job, config))
+        check(_bootstrap.create_at(at, ranks[index], total, job, config))
 
     with ThreadPoolExecutor(len(ranks)) as pool:
         list(pool.map(join, range(len(ranks))))
