@@ -93,7 +93,7 @@ def restart(trainer: Trainer) -> None:
 
 def step_times(kind: str, optimizer_class: Any) -> dict[str, list[float]]:
     """Returns the milliseconds per step of a model of `python -m hocket.bench --train`."""
-    make, shape, _ = KINDS[kind]
+    make, shape = KINDS[kind]
     model = nn.parallel.DistributedDataParallel(make())
     optimizer = optimizer_class(model.parameters(), lr=1e-4)
     x, y = torch.randn(2, OVERHEAD_ROWS, *shape)
@@ -138,7 +138,7 @@ def checks(trainer: Trainer) -> None:
     names += ["before_update", "after_update"]
     for owner, name in [(Comparison, "before_step"), *((_Check, name) for name in names)]:
         setattr(owner, name, timed(getattr(owner, name)))
-    make, shape, _ = KINDS["ddp-transformer"]
+    make, shape = KINDS["ddp-transformer"]
     x, y = torch.randn(2, OVERHEAD_ROWS, *shape)
     rows = []
     for name in ("FaultTolerant", "check_replicas"):

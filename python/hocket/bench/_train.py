@@ -17,6 +17,7 @@ from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
 
 from ..torch import register_ddp_buckets
+from . import TRAIN
 
 NEAR = 1e-6  # losses
 BATCHES = 4  # different ones, again and again
@@ -39,51 +40,29 @@ def _transformer() -> nn.Module:
     )
 
 
-def _ddp(model: nn.Module, group: Any, bucket_mb: float) -> nn.Module:
-    return DistributedDataParallel(model, process_group=group, bucket_cap_mb=bucket_mb)
-
-
-def _ddp_shared(model: nn.Module, group: Any, bucket_mb: float) -> nn.Module:
-    wrapped = _ddp(model, group, bucket_mb)
-    if _is_ours(group):
-        register_ddp_buckets(wrapped)
-    return wrapped
-
-
-def _is_ours(group: Any) -> bool:
-    return dist.get_backend(group) == "hocket"
-
-
-def _fsdp(model: nn.Module, group: Any, _: float) -> nn.Module:
+def _distributed(kind: str, model: nn.Module, group: Any, bucket_mb: float) -> nn.Module:
+    # The kinds "-shared" have hocket's buffers in memory that ranks on a host share.
+    is_shared = kind.endswith("-shared") and dist.get_backend(group) == "hocket"
+    if kind.startswith("ddp"):
+        wrapped = DistributedDataParallel(model, process_group=group, bucket_cap_mb=bucket_mb)
+        if is_shared:
+            register_ddp_buckets(wrapped)
+        return wrapped
     from torch.distributed.device_mesh import DeviceMesh
     from torch.distributed.fsdp import fully_shard
 
     mesh = DeviceMesh.from_group(group, "cpu")
-    for layer in model.children():
-        if isinstance(layer, nn.Linear):
-            fully_shard(layer, mesh=mesh)
-    return fully_shard(model, mesh=mesh)
-
-
-def _fsdp_shared(model: nn.Module, group: Any, bucket_mb: float) -> nn.Module:
-    wrapped = _fsdp(model, group, bucket_mb)
-    for module in wrapped.modules() if _is_ours(group) else ():
+    for module in *(layer for layer in model.children() if isinstance(layer, nn.Linear)), model:
+        fully_shard(module, mesh=mesh)
+    for module in model.modules() if is_shared else ():
         if hasattr(module, "set_allocate_memory_from_process_group_for_comm"):
             module.set_allocate_memory_from_process_group_for_comm(True)
-    return wrapped
+    return model
 
 
-# By name: the model, the shape of a row, how ranks share the work.
-KINDS: dict[
-    str,
-    tuple[Callable[[], nn.Module], tuple[int, ...], Callable[[nn.Module, Any, float], nn.Module]],
-] = {
-    "ddp-mlp": (_mlp, (1024,), _ddp),
-    "ddp-transformer": (_transformer, (32, 256), _ddp),
-    "fsdp-mlp": (_mlp, (1024,), _fsdp),
-    # The same, hocket's buffers in memory that ranks on a host share.
-    "ddp-mlp-shared": (_mlp, (1024,), _ddp_shared),
-    "fsdp-mlp-shared": (_mlp, (1024,), _fsdp_shared),
+# By name: the model, and the shape of a row.
+KINDS = {
+    kind: (_transformer, (32, 256)) if "transformer" in kind else (_mlp, (1024,)) for kind in TRAIN
 }
 
 
@@ -92,9 +71,9 @@ def _stepper(kind: str, group: Any = None, bucket_mb: float = 25) -> Step:
 
     ``group`` None: of one process alone.
     """
-    make, _, shared = KINDS[kind]
+    make, _ = KINDS[kind]
     torch.manual_seed(0)
-    model = make() if group is None else shared(make(), group, bucket_mb)
+    model = make() if group is None else _distributed(kind, make(), group, bucket_mb)
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
 
     def step(x: Tensor, y: Tensor) -> Tensor:
