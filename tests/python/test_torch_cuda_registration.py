@@ -29,7 +29,7 @@ def on_gpu_machine(rank, ranks, place, name, cuda_version):
     _gpu._find_gpu.cache_clear()
     del dist.Backend._plugins["HOCKET"]
     del dist.Backend.HOCKET
-    hocket.torch._register()
+    hocket.torch.register("hocket", hocket.torch.create)
     hocket.torch.replace("gloo")
     launcher.start(rank, ranks, place, name=name)
     assert dist.Backend.default_device_backend_map["cuda"] == "nccl"

@@ -34,6 +34,7 @@ from .training._hierarchical import HierarchicalState, hierarchical_groups, hier
 from .training._local_sgd import LocalSGD
 from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
 from .training._wire import WireState, wire_hook
+
 __all__ = [
     "ElasticBatchSampler",
     "FaultTolerant",
@@ -59,10 +60,6 @@ __all__ = [
 ]
 
 
-def _register() -> None:
-    register("hocket", create)
-
-
 def set_default() -> None:
     """From here on init_process_group() without a backend, and device meshes, take hocket for the
     CPU.
@@ -85,7 +82,7 @@ def monitored_barrier(
 
 leave_alone("hocket")
 _pickle_paths.install()
-_register()
+register("hocket", create)
 extend_rendezvous()
 if _values.getenv(VARIABLE):
     install()

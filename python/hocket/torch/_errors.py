@@ -12,8 +12,6 @@ import torch.distributed as dist
 
 from .. import _errors as base
 
-_Network = getattr(dist, "DistNetworkError", dist.DistBackendError)
-
 hints: dict[str, str] = {}  # by the text of a call that hocket adds to a program
 
 
@@ -48,11 +46,11 @@ class Mismatch(base.Mismatch, dist.DistBackendError):
         super().__init__(*(_with_hints(a) if isinstance(a, str) else a for a in args))
 
 
-class PeerLost(base.PeerLost, dist.DistBackendError, _Network):  # type: ignore[misc]
+class PeerLost(base.PeerLost, dist.DistBackendError, dist.DistNetworkError):  # type: ignore[misc]
     """A rank died, or was silent beyond the heartbeat timeout."""
 
 
-class PeerLeft(base.PeerLeft, dist.DistBackendError, _Network):  # type: ignore[misc]
+class PeerLeft(base.PeerLeft, dist.DistBackendError, dist.DistNetworkError):  # type: ignore[misc]
     """A rank destroyed its group while others still needed it."""
 
 
@@ -61,10 +59,9 @@ class BootFailed(base.BootFailed, dist.DistBackendError, dist.DistStoreError):  
 
 
 def _joined(cls: type[base.Error]) -> type[base.Error]:
-    made = type(
+    return type(
         cls.__name__, (cls, dist.DistBackendError), {"__doc__": cls.__doc__, "__module__": __name__}
     )
-    return made
 
 
 BY_STATUS: dict[int, type[base.Error]] = {

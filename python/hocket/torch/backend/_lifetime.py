@@ -112,15 +112,11 @@ class Lifetime:
         self.is_released = True
         _start_sweeping()
 
-    @_not_reentrant
-    def close(self, deliver: bool = True) -> None:
+    def _close(self, deliver: bool = True) -> None:
         """Idempotent, and does nothing in a child of fork. Data in flight has until its timeout.
 
         Without ``deliver`` it does not wait for operations that a peer has yet to call.
         """
-        self._close(deliver)
-
-    def _close(self, deliver: bool = True) -> None:
         if self._is_usable():
             if deliver:
                 self._deliver(of_all_threads=True)
@@ -129,6 +125,8 @@ class Lifetime:
             self._handle.destroy(self._limit(CLOSE_SECONDS), self._memory.close, overlaps=True)
         self.unfollow()  # a reconfigured group outlives its communicators
         _open.discard(self)
+
+    close = _not_reentrant(_close)
 
     @_not_reentrant
     def close_before_abrupt_exit(self) -> None:

@@ -37,9 +37,8 @@ from typing import Any
 import torch.distributed as dist
 
 from ... import _threads, _identity
-from ..._errors import BootFailed
 from ..._library import Id, library
-from .._errors import BY_STATUS
+from .._errors import BootFailed
 
 _REQUESTS = "hocket/requests"  # the names of all requests, in order
 _ID = "hocket/id"  # in a basic store
@@ -198,7 +197,7 @@ def share(store: Any, rank: int, limit: timedelta, made: bytes) -> bytes:
     store.wait([_ID], limit)
     while (made := bytes(store.get(_ID)), rank) in _used:  # of an earlier group with this store
         if time.monotonic() >= deadline:
-            raise BY_STATUS[BootFailed.status](
+            raise BootFailed(
                 f"rank {rank}: rank 0 has not created the group in {limit.total_seconds():g} s: "
                 "check that it runs, or raise the timeout"
             )
@@ -233,8 +232,7 @@ def ask(store: Any, rank: int, limit: timedelta, identity: bytes = _identity.NON
         made = answer[len(identity) :]
         conflict = _identity.conflict(identity, answer[: len(identity)])
         if conflict and not _appears(store, place, min(_REFUSED_SECONDS, limit.total_seconds())):
-            error = BY_STATUS[BootFailed.status]
-            raise error(f"rank {rank}: torch's store is in use by {conflict}")
+            raise BootFailed(f"rank {rank}: torch's store is in use by {conflict}")
         made = made or bytes(store.get(place))
         # Unlike a deletion, this waits for no round trip. A missing request would block rank 0.
         _write(store, dict.fromkeys((reply, place, request), _DONE))

@@ -109,14 +109,15 @@ def _add_groups(dump: Dump, records: list[Dump], number: Callable[[int], Any]) -
 
 
 def _merge(
-    dump: Dump, extension: Any, *, as_json: bool, entries: bool, frames: bool, only_active: bool
-) -> Dump:
+    dump: Dump, extension: Any, entries: Any, frames: Any, only_active: Any, *, as_json: bool
+) -> None:
+    """Adds the records to ``dump``. Takes torch's arguments, where None means its default."""
     for group in list(_groups.values()):
         group.refresh()
     records = extension.flight_records()
     _add_groups(dump, records, str if as_json else int)
-    if not entries or not records:
-        return dump
+    if entries is False or not records:
+        return
     threads = {thread.ident: thread.name for thread in threading.enumerate()}
     merged = dump.setdefault("entries", [])
     for record in records:
@@ -124,11 +125,10 @@ def _merge(
             continue
         entry = _entry(record, threads, 0 if as_json else None)
         entry["record_id"] = record["id"] - 1
-        if frames:
+        if frames is not False:
             entry["frames"] = record["frames"]
         merged.append(entry)
     merged.sort(key=lambda entry: entry["time_created_ns"])
-    return dump
 
 
 def install(extension: Any) -> None:
@@ -145,28 +145,15 @@ def install(extension: Any) -> None:
         onlyActive: bool | None = None,
     ) -> bytes:
         dump = pickle.loads(dump_pickle(includeCollectives, includeStackTraces, onlyActive))
-        merged = _merge(
-            dump,
-            extension,
-            as_json=False,
-            entries=includeCollectives is not False,
-            frames=includeStackTraces is not False,
-            only_active=bool(onlyActive),
-        )
-        return pickle.dumps(merged, protocol=2)
+        _merge(dump, extension, includeCollectives, includeStackTraces, onlyActive, as_json=False)
+        return pickle.dumps(dump, protocol=2)
 
     def _dump_fr_trace_json(
         includeCollectives: bool | None = None, onlyActive: bool | None = None
     ) -> bytes:
-        merged = _merge(
-            json.loads(dump_json(includeCollectives, onlyActive)),
-            extension,
-            as_json=True,
-            entries=includeCollectives is not False,
-            frames=False,
-            only_active=bool(onlyActive),
-        )
-        return json.dumps(merged, separators=(",", ":")).encode()
+        dump = json.loads(dump_json(includeCollectives, onlyActive))
+        _merge(dump, extension, includeCollectives, False, onlyActive, as_json=True)
+        return json.dumps(dump, separators=(",", ":")).encode()
 
     wrappers = {wrapper.__name__: wrapper for wrapper in (_dump_fr_trace, _dump_fr_trace_json)}
     _patches.apply("flight_recorder", lambda _, name: wrappers[name])

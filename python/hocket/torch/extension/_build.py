@@ -25,6 +25,7 @@ import tempfile
 import time
 from pathlib import Path
 from types import ModuleType
+from typing import Any
 
 import torch
 
@@ -290,7 +291,7 @@ def explain(error: BuildError) -> str:
     return f"{error}. {_name_unusable() or f'{_caches()[0]} has no usable extension'}"
 
 
-def loaded() -> ModuleType | None:
+def loaded() -> Any:
     return _loaded
 
 

@@ -59,13 +59,9 @@ def why_no_allocator() -> str | None:
     return _why_other_malloc() or _why_no_extension()
 
 
-def _extension() -> Any:
-    return _build.loaded()
-
-
 def _install_allocator(_backend: str) -> str | None:
     return why_no_allocator() or (
-        None if _extension().install_allocator() else "the program has its own CPU allocator"
+        None if _build.loaded().install_allocator() else "the program has its own CPU allocator"
     )
 
 
@@ -84,7 +80,7 @@ def _install_zero_copy(backend: str) -> str | None:
         if resource.getrlimit(limit)[0] != resource.RLIM_INFINITY:
             return f"`ulimit {flag}` limits the shared memory, which later groups may need"
     if not (missing := _patches.why_missing(_zero_copy.NEEDS)):
-        _zero_copy.install(_extension())
+        _zero_copy.install(_build.loaded())
     return missing
 
 
@@ -132,7 +128,7 @@ def _install(backend: str) -> str:
     """Returns the report."""
     reasons = ""
     if "allocator" in installed:
-        _extension().install_allocator()  # a forked child that trains is no mere worker
+        _build.loaded().install_allocator()  # a forked child that trains is no mere worker
     for name, install in _ITEMS.items():
         if name in _requested - installed:
             if reason := install(backend):
@@ -204,7 +200,7 @@ def _with_start(original: Callable[[Any], None], _name: str) -> Callable[[Any], 
         if group is not None:
             start(backend_of(group), group.rank())
         elif "allocator" in installed:
-            _extension().release_cached_memory()
+            _build.loaded().release_cached_memory()
         original(group)  # now, or modules that start() imports would keep it as a default argument
         if group is not None and backend_of(group) is None:
             _comparison.publish(installed)

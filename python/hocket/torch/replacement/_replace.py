@@ -35,7 +35,6 @@ _CPU_ONLY = "gloo:cpu"
 _STAND_IN = "hocket-as-gloo"  # the plugin's name
 _c10d: Any = dist.distributed_c10d
 _original = False  # inside original()
-_installed = False
 
 
 def replace(name: str) -> None:
@@ -89,12 +88,9 @@ def _wanted(backends: dict[str, str]) -> bool:
     return True
 
 
+@functools.cache
 def install() -> None:
     """Puts hocket where torch looks for gloo. What it finds there depends on _wanted()."""
-    global _installed
-    if _installed:
-        return
-    _installed = True
     register(_STAND_IN, _create)
     _patches.apply("backend_config", lambda *_: _Config)
     _standalone.replace_gloo_constructor(lambda: _wanted({"cpu": "gloo"}), _is_cpu_only)

@@ -183,7 +183,9 @@ class HierarchicalState:
                 padding = -len(buffer) % shards
                 padded = torch.cat([buffer, buffer.new_zeros(padding)]) if padding else buffer
                 shard = buffer.new_empty(len(padded) // shards)
-                _collective("reduce_scatter_single")(shard, padded, group=self.intra_group)
+                # PyTorch 2.13 has renamed this and the all-gather.
+                scatter = getattr(dist, "reduce_scatter_single", None) or dist.reduce_scatter_tensor
+                scatter(shard, padded, group=self.intra_group)
             work = None
             if hosts > 1:
                 work = dist.all_reduce(shard, group=self.inter_group, async_op=True)
@@ -202,7 +204,8 @@ class HierarchicalState:
                 if shard is not buffer:
                     count = len(shard) * dist.get_world_size(self.intra_group)
                     padded = buffer if count == len(buffer) else buffer.new_empty(count)
-                    _collective("all_gather_single")(padded, shard, group=self.intra_group)
+                    gather = getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor
+                    gather(padded, shard, group=self.intra_group)
                     if padded is not buffer:
                         buffer.copy_(padded[: len(buffer)])
                 future.set_result(buffer)
@@ -211,16 +214,6 @@ class HierarchicalState:
         # Reentrant checkpointing nests backward passes inside a node of the outermost one.
         if torch._C._current_autograd_node() is None:
             self._finish()
-
-
-_BEFORE_2_13 = {
-    "reduce_scatter_single": "reduce_scatter_tensor",
-    "all_gather_single": "all_gather_into_tensor",
-}
-
-
-def _collective(name: str) -> Any:
-    return getattr(dist, name, None) or getattr(dist, _BEFORE_2_13[name])
 
 
 def hierarchical_hook(
