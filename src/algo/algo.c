@@ -96,16 +96,30 @@ hk_status hki_algo_plan(const hki_algo *a, const hki_call *c, hki_plan *p)
     return hki_plan_encode(p);
 }
 
-hki_cost hki_cost_exchange(const hki_call *c, uint64_t rounds, uint64_t messages)
+hki_cost hki_cost_messages(const hki_call *c, uint64_t rounds, uint64_t most, uint64_t all)
+{
+    return (hki_cost){rounds, most, .busiest = most * c->count, .total = all * c->count};
+}
+
+hki_cost hki_cost_phases(const hki_call *c, uint64_t rounds, uint64_t messages)
 {
     const uint64_t P = c->ranks, n = c->count;
+    if (c->op == HKI_ALL_REDUCE)
+        return (hki_cost){2 * rounds, 2 * messages, 2 * (P - 1) * (n / P), 2 * (P - 1) * n};
     return (hki_cost){rounds, messages, .busiest = (P - 1) * n, .total = P * (P - 1) * n};
 }
 
-hki_cost hki_cost_direct(const hki_call *c) { return hki_cost_exchange(c, 1, c->ranks - 1); }
-
-hki_cost hki_cost_all_reduce(const hki_call *c, uint64_t rounds, uint64_t messages)
+hki_cost hki_cost_direct(const hki_call *c)
 {
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){rounds, messages, .busiest = 2 * (P - 1) * (n / P), .total = 2 * (P - 1) * n};
+    return hki_cost_messages(c, 1, c->ranks - 1, (uint64_t)c->ranks * (c->ranks - 1));
+}
+
+hki_cost hki_cost_chain(const hki_call *c)
+{
+    return hki_cost_messages(c, c->ranks - 1, 1, c->ranks - 1);
+}
+hki_cost hki_cost_to_root(const hki_call *c) { return hki_cost_messages(c, 1, 1, c->ranks - 1); }
+hki_cost hki_cost_from_root(const hki_call *c)
+{
+    return hki_cost_messages(c, 1, c->ranks - 1, c->ranks - 1);
 }

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * An algorithm is a pure function that writes a plan. Each algorithm is one file, which registers
- * it by defining
- *     const hki_algo hki_algo_<file stem> = {
+ * An algorithm is a pure function that writes a plan. A file in this folder registers one by
+ * defining
+ *     const hki_algo hki_algo_<operation>_<name> = {
  *         .name = "ring", .ops = HKI_OP_BIT(HKI_ALL_REDUCE), .emit = emit, ...
  *     };
  * The build finds it. Then hocket can choose it, `hocket info` lists it, and the checker and the
@@ -63,12 +63,17 @@ typedef struct hki_cost {
     uint64_t rounds, messages, busiest, total;
 } hki_cost;
 
-/* Returns the cost if every rank sends `count` elements ranks - 1 times. */
-hki_cost hki_cost_exchange(const hki_call *, uint64_t rounds, uint64_t messages);
-/* Does the same for one round, with a message to each peer. */
+/* Returns the cost if each message has `count` elements, of which one rank sends `most`. */
+hki_cost hki_cost_messages(const hki_call *, uint64_t rounds, uint64_t most, uint64_t all);
+/* Returns the cost of phases in which each rank sends ranks - 1 blocks. `rounds` and `messages` are
+ * those of one phase. An all-reduce has two phases, and other operations have one. */
+hki_cost hki_cost_phases(const hki_call *, uint64_t rounds, uint64_t messages);
+/* For .cost, if messages of `count` elements go from all to all, along a chain, or to or from the
+ * root. */
 hki_cost hki_cost_direct(const hki_call *);
-/* Returns the cost of a bandwidth-optimal all-reduce. */
-hki_cost hki_cost_all_reduce(const hki_call *, uint64_t rounds, uint64_t messages);
+hki_cost hki_cost_chain(const hki_call *);
+hki_cost hki_cost_to_root(const hki_call *);
+hki_cost hki_cost_from_root(const hki_call *);
 
 typedef struct hki_algo {
     const char *name;    /* "ring": unique per operation */

@@ -24,8 +24,8 @@ static hki_cost cost(const hki_call *c)
     /* A last round that passes on no more than was there some rounds ago need not wait for those
      * between. */
     const uint32_t full = hki_log2_floor(c->ranks), rest = c->ranks - (1u << full);
-    return hki_cost_exchange(c, hki_max(full, rest ? 1 + hki_log2_ceil(rest) : 0),
-                             hki_log2_ceil(c->ranks));
+    return hki_cost_phases(c, hki_max(full, rest ? 1 + hki_log2_ceil(rest) : 0),
+                           hki_log2_ceil(c->ranks));
 }
 
 const hki_algo hki_algo_all_gather_bruck = {

@@ -51,14 +51,8 @@ static void emit(hki_plan *p, const hki_call *c)
 
 static hki_cost cost(const hki_call *c)
 {
-    const uint64_t P = c->ranks, n = c->count,
-                   most = P < 3   ? 1
-                          : P < 6 ? 2
-                                  : 3; /* two children and a parent */
-    return (hki_cost){.rounds = 2 * hki_log2_floor(c->ranks),
-                      .messages = most,
-                      .busiest = most * n,
-                      .total = 2 * (P - 1) * n};
+    const uint32_t P = c->ranks, most = P < 3 ? 1 : P < 6 ? 2 : 3; /* two children and a parent */
+    return hki_cost_messages(c, 2 * hki_log2_floor(P), most, 2 * (P - 1));
 }
 
 const hki_algo hki_algo_all_reduce_binary_tree = {

@@ -49,12 +49,9 @@ static void emit(hki_plan *p, const hki_call *c)
 static hki_cost cost(const hki_call *c)
 {
     const hki_hosts k = hki_hosts_of(c);
-    const uint64_t P = c->ranks, n = c->count, H = k.n, messages = H - 1 + k.size - 1;
+    const uint64_t H = k.n, most = H - 1 + k.size - 1;
     if (k.layout && !k.layout->equal) return (hki_cost){0};
-    return (hki_cost){.rounds = (H > 1) + (k.size > 1 ? 2 : 0),
-                      .messages = messages,
-                      .busiest = messages * n,
-                      .total = (P - H + H * messages) * n};
+    return hki_cost_messages(c, (H > 1) + (k.size > 1 ? 2 : 0), most, c->ranks - H + H * most);
 }
 
 const hki_algo hki_algo_all_reduce_leaders = {

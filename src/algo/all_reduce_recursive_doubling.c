@@ -28,12 +28,8 @@ static void emit(hki_plan *p, const hki_call *c)
 static hki_cost cost(const hki_call *c)
 {
     const hki_core k = hki_core_of(c->ranks);
-    const uint64_t n = c->count, most = k.bits + (k.extras > 0),
-                   all = (uint64_t)k.members * k.bits + 2 * k.extras;
-    return (hki_cost){.rounds = hki_core_rounds(k),
-                      .messages = most,
-                      .busiest = most * n,
-                      .total = all * n};
+    return hki_cost_messages(c, hki_core_rounds(k), k.bits + (k.extras > 0),
+                             (uint64_t)k.members * k.bits + 2 * k.extras);
 }
 
 const hki_algo hki_algo_all_reduce_recursive_doubling = {

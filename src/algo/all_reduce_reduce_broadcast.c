@@ -18,9 +18,7 @@ static void emit(hki_plan *p, const hki_call *c)
 
 static hki_cost cost(const hki_call *c)
 {
-    const uint64_t P = c->ranks, n = c->count;
-    return (
-        hki_cost){.rounds = 2, .messages = P - 1, .busiest = (P - 1) * n, .total = 2 * (P - 1) * n};
+    return hki_cost_messages(c, 2, c->ranks - 1, 2 * (c->ranks - 1));
 }
 
 const hki_algo hki_algo_all_reduce_reduce_broadcast = {

@@ -11,9 +11,8 @@
 static void emit(hki_plan *p, const hki_call *c)
 {
     const hki_hosts k = hki_hosts_of(c);
-    const uint32_t first = k.layout ? k.layout->host[c->root] : c->root / k.size;
     uint32_t before, after;
-    hki_hosts_neighbors(&k, first, &before, &after);
+    const uint32_t first = hki_hosts_neighbors(&k, &before, &after);
 
     if (c->rank == c->root) hki_plan_copy(p, hki_out(c), hki_in(c));
     for (uint32_t rail = 0; rail < hki_out_blocks(c); rail++) {

@@ -4,6 +4,7 @@
  * all ranks gather them on a circulant graph. At most 2 ceil(log2 P) rounds, and no rank sends more
  * than 2(P-1)/P n: T = 2L a + 2(P-1)/P n b. It is for large vectors. Barnett, Gupta, Payne, Shuler,
  * van de Geijn & Watts, SC'94; all-gather: J. L. Traff, arXiv:2410.14234, 2024. */
+#include "algo/hosts.h"
 #include "algo/phases.h"
 
 static void emit(hki_plan *p, const hki_call *c)
@@ -22,7 +23,8 @@ static void emit(hki_plan *p, const hki_call *c)
         const uint32_t r = (child[i] + c->root) % P, parts = hki_binomial_size(P, child[i]);
         hki_plan_send(p, r, v ? hki_out_parts(c, r, parts) : hki_in_parts(c, r, parts));
     }
-    hki_circulant_all_gather(p, c);
+    const hki_hosts apart = hki_hosts_apart(c);
+    hki_hosts_gather_by_circulant(p, &apart);
 }
 
 static hki_cost cost(const hki_call *c)

@@ -17,17 +17,11 @@ static void emit(hki_plan *p, const hki_call *c)
         hki_plan_recv(p, (me + k) % P, hki_out_part(c, P, (me + k) % P));
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = 1, .messages = 1, .busiest = n, .total = (P - 1) * n};
-}
-
 const hki_algo hki_algo_gather_direct = {
     .name = "direct",
     .summary = "every rank sends to the root: one round",
     .ops = HKI_OP_BIT(HKI_GATHER) | HKI_OP_BIT(HKI_GATHER_V),
     .span = HKI_SPAN_ONE,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_to_root,
 };

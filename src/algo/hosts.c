@@ -32,13 +32,15 @@ uint32_t hki_hosts_agent(const hki_hosts *k, uint32_t h, uint32_t rail)
     return hki_hosts_rank(k, h, rail % size_of(k, h));
 }
 
-void hki_hosts_neighbors(const hki_hosts *k, uint32_t first, uint32_t *before, uint32_t *after)
+uint32_t hki_hosts_neighbors(const hki_hosts *k, uint32_t *before, uint32_t *after)
 {
+    const uint32_t first = k->layout ? k->layout->host[k->call->root] : k->call->root / k->size;
     uint32_t position = 0;
     while (hki_sites_chain(k->call, k->n, first, position) != k->me)
         position++;
     *before = hki_sites_chain(k->call, k->n, first, position + k->n - 1);
     *after = hki_sites_chain(k->call, k->n, first, position + 1);
+    return first;
 }
 
 /* Which rank of this rank's host is `rank`? */
@@ -193,10 +195,11 @@ uint32_t hki_hosts_fan_in_levels(const hki_call *c)
     return hki_hosts_fan_in(c);
 }
 
-hki_cost hki_hosts_cost(const hki_call *c, uint32_t passes, bool by_ring)
+hki_cost hki_hosts_cost(const hki_call *c, bool by_ring)
 {
     const hki_hosts k = hki_hosts_of(c);
-    const uint64_t P = c->ranks, messages = passes * (P - 1);
+    const uint64_t P = c->ranks, passes = c->op == HKI_ALL_REDUCE ? 2 : 1,
+                   messages = passes * (P - 1);
     const uint64_t block = hki_ops[c->op].in.is == HKI_VECTOR ? c->count / P : c->count;
     if (k.layout && (!k.layout->equal || k.layout->rate)) return (hki_cost){0};
     if (k.layout && c->layout->level[HKI_L3]->hosts > k.n) return (hki_cost){0};
@@ -237,10 +240,11 @@ static hki_slice own_sum(const hki_hosts *k, uint32_t h, uint32_t rail)
     return k->size == 1 ? share(k, HKI_IN, h, rail) : sum_at(k, h, rail, false);
 }
 
-void hki_hosts_make_room(hki_plan *p, hki_hosts *k, uint32_t *room, bool in_turn)
+/* Makes room in TEMP for the sums of a reduce_scatter. `room` has an entry for each rank. */
+static void make_room(hki_plan *p, hki_hosts *k, uint32_t *room)
 {
-    const hki_slice first = hki_blocks_of(HKI_IN, 0, 1);
-    const uint32_t one = in_turn ? hki_plan_temp(p, first).first : 0;
+    const bool in_turn = k->reuses_room;
+    const uint32_t one = in_turn ? hki_plan_temp(p, hki_blocks_of(HKI_IN, 0, 1)).first : 0;
     for (uint32_t r = 0; in_turn && r < k->call->ranks; r++)
         room[r] = one;
     for (uint32_t rail = k->place; !in_turn && k->n > 1 && rail < k->rails; rail += k->size)
@@ -265,6 +269,9 @@ static hki_slice in_row(const hki_hosts *k, uint8_t buf, uint32_t row, uint32_t 
     if (!k->whole_rails) return share(k, buf, row, rail);
     return hki_blocks_of(buf, rail * k->n, rail < k->rails ? k->n : 0);
 }
+
+static void reduce_by_ring(hki_plan *, const hki_hosts *);
+static void gather_directly(hki_plan *, const hki_hosts *);
 
 static void reduce_here(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t rail)
 {
@@ -295,18 +302,6 @@ static void sum_turn(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t rai
     if (room) reduce_here(p, k, row, rail + me);
 }
 
-void hki_hosts_sum(hki_plan *p, const hki_hosts *k)
-{
-    if (hki_order_is_nested(k->call)) {
-        hki_hosts_sum_by_levels(p, k);
-        return;
-    }
-    for (uint32_t row = 0; k->size > 1 && row < rows(k); row++)
-        for (uint32_t rail = 0; rail < rails_in(k, row); rail += k->size)
-            sum_turn(p, k, row, rail);
-    if (!k->layout && k->n < k->call->ranks) hki_plan_end_round(p); /* these are no real hosts */
-}
-
 /* Divides this rank's host at the outermost level whose groups are large enough. Returns
  * false if there is none. */
 static bool nest(const hki_hosts *k, uint32_t row, uint32_t rail, hki_hosts *inner)
@@ -332,18 +327,18 @@ static bool nest(const hki_hosts *k, uint32_t row, uint32_t rail, hki_hosts *inn
     return false;
 }
 
-void hki_hosts_sum_by_levels(hki_plan *p, const hki_hosts *k)
+void hki_hosts_sum(hki_plan *p, const hki_hosts *k, bool nests)
 {
     for (uint32_t row = 0; k->size > 1 && row < rows(k); row++)
         for (uint32_t rail = 0; rail < rails_in(k, row); rail += k->size) {
             hki_hosts inner;
-            if (!nest(k, row, rail, &inner)) {
+            if (!nests || !nest(k, row, rail, &inner)) {
                 sum_turn(p, k, row, rail);
                 continue;
             }
-            if (k->room) hki_hosts_make_room(p, &inner, k->room, false);
-            hki_hosts_sum_by_levels(p, &inner);
-            hki_hosts_reduce_by_ring(p, &inner);
+            if (k->room) make_room(p, &inner, k->room);
+            hki_hosts_sum(p, &inner, true);
+            reduce_by_ring(p, &inner);
         }
 }
 
@@ -351,7 +346,7 @@ static void spread_turn(hki_plan *p, const hki_hosts *k, uint32_t row, uint32_t 
 {
     hki_hosts inner;
     if (nest(k, row, rail, &inner)) {
-        hki_hosts_gather_directly(p, &inner);
+        gather_directly(p, &inner);
         hki_hosts_spread(p, &inner);
         return;
     }
@@ -406,7 +401,7 @@ static void end_round(hki_plan *p, const hki_hosts *k)
     if (k->n > 1 && !k->outer) hki_plan_end_round(p);
 }
 
-void hki_hosts_reduce_by_ring(hki_plan *p, const hki_hosts *k)
+static void reduce_by_ring(hki_plan *p, const hki_hosts *k)
 {
     const uint32_t n = k->n, me = k->me, next = (me + 1) % n, prev = (me + n - 1) % n;
 
@@ -424,7 +419,7 @@ void hki_hosts_reduce_by_ring(hki_plan *p, const hki_hosts *k)
     }
 }
 
-void hki_hosts_gather_by_ring(hki_plan *p, const hki_hosts *k)
+static void gather_by_ring(hki_plan *p, const hki_hosts *k)
 {
     const uint32_t n = k->n, me = k->me, next = (me + 1) % n, prev = (me + n - 1) % n;
 
@@ -448,7 +443,7 @@ static void send_sums(hki_plan *p, const hki_hosts *k, uint32_t to)
         hki_plan_send(p, hki_hosts_agent(k, to, rail), own_sum(k, to, rail));
 }
 
-void hki_hosts_reduce_directly(hki_plan *p, const hki_hosts *k)
+static void reduce_directly(hki_plan *p, const hki_hosts *k)
 {
     const uint32_t n = k->n, me = k->me;
     hki_slice src[n];
@@ -487,7 +482,7 @@ void hki_hosts_reduce_directly(hki_plan *p, const hki_hosts *k)
     end_round(p, k);
 }
 
-void hki_hosts_gather_directly(hki_plan *p, const hki_hosts *k)
+static void gather_directly(hki_plan *p, const hki_hosts *k)
 {
     const uint32_t n = k->n, me = k->me;
     uint32_t others[n];
@@ -504,11 +499,14 @@ void hki_hosts_gather_directly(hki_plan *p, const hki_hosts *k)
     end_round(p, k);
 }
 
-void hki_hosts_share_results(hki_plan *p, const hki_hosts *k, bool by_ring)
+/* Gives all ranks the blocks of their owners: by a gather and hki_hosts_spread, or by sites. */
+static void share_results(hki_plan *p, const hki_hosts *k, bool by_ring)
 {
     const hki_call *c = k->call;
-    if (!c->layout || !c->layout->sites || c->codec) { /* a relay would encode a result again */
-        (by_ring ? hki_hosts_gather_by_ring : hki_hosts_gather_directly)(p, k);
+    const bool by_sites = c->op == HKI_ALL_REDUCE && !k->whole_rails && c->layout &&
+                          c->layout->sites;
+    if (!by_sites || c->codec) { /* a relay would encode a result again */
+        (by_ring ? gather_by_ring : gather_directly)(p, k);
         hki_hosts_spread(p, k);
         return;
     }
@@ -520,4 +518,24 @@ void hki_hosts_share_results(hki_plan *p, const hki_hosts *k, bool by_ring)
                 owner[s.first + i] = hki_hosts_agent(k, h, rail);
         }
     hki_sites_gather(p, c, owner, by_ring ? HKI_CHAIN : HKI_STAR);
+}
+
+void hki_hosts_emit(hki_plan *p, hki_hosts k, bool by_ring)
+{
+    const hki_call *c = k.call;
+    if (!hki_op_reduces(c->op)) {
+        hki_plan_copy(p, hki_out_part(c, c->ranks, c->rank), hki_in(c));
+        return share_results(p, &k, by_ring);
+    }
+    uint32_t room[c->ranks];
+    const bool nests = by_ring || hki_order_is_nested(c);
+    if (c->op != HKI_ALL_REDUCE) make_room(p, &k, room);
+    hki_hosts_sum(p, &k, nests);
+    if (!nests && !k.layout && k.n < c->ranks) hki_plan_end_round(p); /* these are no real hosts */
+    (by_ring ? reduce_by_ring : reduce_directly)(p, &k);
+    if (c->op != HKI_ALL_REDUCE) return;
+    /* Only now: told in the owner's turn, a part would stand in its lanes before those that are
+     * still to be reduced. */
+    share_results(p, &k, by_ring);
+    hki_plan_lend_safe(p); /* an agent sends a block after reducing it */
 }

@@ -52,6 +52,7 @@ typedef struct hki_hosts {
     bool by_rate;         /* rail i has the shares of the layout instead; not with by_rank */
     bool whole_rails;     /* a message on a host has the shares of all hosts; not with by_rank */
     uint32_t *room;       /* the sum of block b is kept in TEMP, block room[b]. NULL: in OUT */
+    bool reuses_room;     /* one block of TEMP serves all sums in turn. Each rank must be a host */
     /* If nested: the hosts are the layout's groups from `base` on, and divide this rank's host in
      * `outer`. The i-th rank of that host owns what rail outer_rail + i has in outer_row. */
     const struct hki_hosts *outer;
@@ -73,10 +74,6 @@ hki_hosts hki_hosts_apart(const hki_call *);    /* each rank on a host of its ow
 hki_hosts hki_hosts_flat(const hki_call *);
 /* Rows of consecutive ranks stand for hosts: about as many rows as each has ranks. */
 hki_hosts hki_hosts_rows(const hki_call *);
-/* Makes room in TEMP for the sums of a reduce_scatter. room: an entry for each rank, for as long as
- * the phases are written. in_turn: blocks are equally long, and one place serves all of them one
- * after another, which is enough if each rank is a host of its own. */
-void hki_hosts_make_room(hki_plan *, hki_hosts *, uint32_t *room, bool in_turn);
 
 /* For .parts, from which the number of rails follows: a share of each rail for each host; the same
  * for long vectors; the same by rate; the same for rows; a rail as a whole. Each chunk of a long
@@ -90,8 +87,8 @@ uint32_t hki_hosts_rails(const hki_call *);
 /* 2 if the shares by rate of a vector are long and all links alike: each share is then cut in two,
  * else 1. While the sums of the second half travel, the results of the first one return. */
 uint32_t hki_hosts_halves(const hki_call *);
-/* For .fan_in: of hki_hosts_sum on hki_hosts_of, hki_hosts_flat and hki_hosts_rows, and of
- * hki_hosts_sum_by_levels. */
+/* For .fan_in: of direct sums on hki_hosts_of, hki_hosts_flat and hki_hosts_rows, and of
+ * sums that nest. */
 uint32_t hki_hosts_fan_in(const hki_call *);
 uint32_t hki_hosts_fan_in_flat(const hki_call *);
 uint32_t hki_hosts_fan_in_rows(const hki_call *);
@@ -99,25 +96,23 @@ uint32_t hki_hosts_fan_in_levels(const hki_call *);
 /* The i-th rank of host h, and the one that is the agent of a rail there. */
 uint32_t hki_hosts_rank(const hki_hosts *, uint32_t h, uint32_t i);
 uint32_t hki_hosts_agent(const hki_hosts *, uint32_t h, uint32_t rail);
-/* Finds the hosts before and after this one in a chain that begins at `first`, and ends there. */
-void hki_hosts_neighbors(const hki_hosts *, uint32_t first, uint32_t *before, uint32_t *after);
+/* Finds the hosts before and after this one in a chain that begins at the root's host, and ends
+ * there. Returns that host. */
+uint32_t hki_hosts_neighbors(const hki_hosts *, uint32_t *before, uint32_t *after);
 
-/* What the phases cost if all hosts have as many ranks and all blocks are equally long; otherwise
- * it has no rounds. passes: 2 of all_reduce, whose vector has a block for each rank, else 1. */
-hki_cost hki_hosts_cost(const hki_call *, uint32_t passes, bool by_ring);
+/* What hki_hosts_emit costs on hki_hosts_of if all hosts have as many ranks and all blocks are
+ * equally long; otherwise it has no rounds. */
+hki_cost hki_hosts_cost(const hki_call *, bool by_ring);
 
-/* ---- The phases. By a ring, each link has one sender at a time, and n - 1 rounds are needed.
- * Directly, it is one round, and the sum is one reduction over all hosts. */
-void hki_hosts_sum(hki_plan *, const hki_hosts *);
-/* Nests, unlike hki_hosts_sum, and so rounds more than once and not in rank order. */
-void hki_hosts_sum_by_levels(hki_plan *, const hki_hosts *);
-void hki_hosts_reduce_by_ring(hki_plan *, const hki_hosts *);
-void hki_hosts_reduce_directly(hki_plan *, const hki_hosts *);
-void hki_hosts_gather_by_ring(hki_plan *, const hki_hosts *);
-void hki_hosts_gather_directly(hki_plan *, const hki_hosts *);
+/* Emits the phases of an all_reduce, the first two of a reduce_scatter, or the last two of an
+ * all_gather. By a ring, each link has one sender at a time, and n - 1 rounds are needed. Directly,
+ * it is one round, and the sum is one reduction over all hosts. */
+void hki_hosts_emit(hki_plan *, hki_hosts, bool by_ring);
+
+/* ---- Single phases. A sum that nests rounds more than once, and not in rank order. */
+void hki_hosts_sum(hki_plan *, const hki_hosts *, bool nests);
+void hki_hosts_gather_by_circulant(hki_plan *, const hki_hosts *);
 void hki_hosts_spread(hki_plan *, const hki_hosts *);
-/* Gives all ranks the results of an all_reduce: by a gather and hki_hosts_spread, or by sites. */
-void hki_hosts_share_results(hki_plan *, const hki_hosts *, bool by_ring);
 /* Sends a slice from `source` to the other ranks of its host, once into each group. */
 void hki_hosts_broadcast(hki_plan *, const hki_hosts *, uint32_t source, hki_slice);
 

@@ -30,7 +30,7 @@ static bool depends_on_owner(const hki_algo *a)
     return a && (a->order == HKI_ORDER_RING || a->order == HKI_ORDER_CIRCULANT);
 }
 
-/* Returns false if hki_hosts_sum_by_levels nests on no host. */
+/* Returns false if hki_hosts_sum nests on no host. */
 static bool may_nest(const hki_layout *l)
 {
     for (hki_level i = 0; i < HKI_LEVELS; i++)

@@ -14,50 +14,6 @@ void hki_reduce_by_rank(hki_plan *p, const hki_call *c, uint32_t peer, hki_slice
 
 /* ---- Circulant graph */
 
-/* Blocks i .. i + n - 1 of a slice that may wrap. */
-static hki_slice turn(const hki_plan *p, hki_slice s, uint32_t i, uint32_t n)
-{
-    const uint32_t blocks = p->blocks[s.buf].n; /* none when the plan has failed already */
-    return hki_blocks_of(s.buf, blocks ? (s.first + i) % blocks : 0, n);
-}
-
-void hki_circulant_reduce_scatter(hki_plan *p, const hki_call *c, hki_slice work, hki_slice result)
-{
-    const uint32_t P = c->ranks, me = c->rank;
-    HKI_ASSERT(p->status || work.n >= (P + 1) / 2);
-
-    /* Let R[i] be this rank's partial result of part me + i. Before round j only R[0 .. all)
-     * matter, and the R[0]'s to come need nothing else: the upper ones are handed to the rank
-     * `half` further, for which they are R[0 .. all - half). */
-    for (uint32_t j = 0; hki_circulant_skip(P, j) > 1; j++) {
-        const uint32_t all = hki_circulant_skip(P, j), half = hki_circulant_skip(P, j + 1),
-                       n = all - half;
-        const hki_slice low = j ? turn(p, work, 0, n) : hki_in_parts(c, me, n);
-        const hki_slice high = j ? turn(p, work, half, n) : hki_in_parts(c, me + half, n);
-        hki_plan_send(p, (me + half) % P, high);
-        if (j == 0 && half > n)
-            hki_plan_copy(p, turn(p, work, n, 1),
-                          hki_in_parts(c, me + n, 1)); /* odd: waits for its turn */
-        hki_plan_reduce_recv(p, (me + P - half) % P, half == 1 ? result : turn(p, work, 0, n), low);
-        hki_plan_end_round(p);
-    }
-}
-
-void hki_circulant_all_gather(hki_plan *p, const hki_call *c)
-{
-    const uint32_t P = c->ranks, me = c->rank;
-
-    /* The same skips backwards: before round j parts me .. me + half - 1 are here, after it `all`
-     * of them. */
-    for (uint32_t j = hki_log2_ceil(P); j-- > 0;) {
-        const uint32_t all = hki_circulant_skip(P, j), half = hki_circulant_skip(P, j + 1),
-                       n = all - half;
-        hki_plan_send(p, (me + P - half) % P, hki_out_parts(c, me, n));
-        hki_plan_recv(p, (me + half) % P, hki_out_parts(c, me + half, n));
-        hki_plan_end_round(p);
-    }
-}
-
 uint32_t hki_circulant_rounds(uint32_t P)
 {
     /* Round j of the all-gather sends blocks [0, n); it depends on the latest earlier round that

@@ -3,10 +3,8 @@
  * The phases that several algorithms share; hosts.h has those of rings, of direct algorithms and of
  * hierarchical ones. A reduce-scatter followed by an all-gather gives an all-reduce, bit for bit.
  *
- * Reducing phases take `work` and `result`. Partial results are in `work`: OUT of an all_reduce, or
- * temporary blocks of a reduce_scatter, which must not change its input. `result` is the one block
- * in which the complete part of this rank ends. Gathering phases start from this rank's part in OUT
- * and fill the other parts of OUT. All of them may be called on a plan that has failed. */
+ * Partial results are in `work`: OUT of an all_reduce, or temporary blocks of a reduce_scatter,
+ * which must not change its input. All phases may be called on a plan that has failed. */
 #ifndef HKI_PHASES_H
 #define HKI_PHASES_H
 
@@ -17,9 +15,7 @@
 void hki_reduce_by_rank(hki_plan *, const hki_call *, uint32_t peer, hki_slice dst,
                         hki_slice local);
 
-/* ---- Circulant graph. work: ceil(P / 2) blocks, the i-th for part (rank + i) mod P. */
-void hki_circulant_reduce_scatter(hki_plan *, const hki_call *, hki_slice work, hki_slice result);
-void hki_circulant_all_gather(hki_plan *, const hki_call *);
+/* ---- Circulant graph. */
 /* P halved j times, rounding up. */
 static inline uint32_t hki_circulant_skip(uint32_t P, uint32_t j) { return ((P - 1) >> j) + 1; }
 /* Longest chain of dependent messages in either phase, at most ceil(log2 P). */

@@ -30,11 +30,8 @@ static void emit(hki_plan *p, const hki_call *c)
 
 static hki_cost cost(const hki_call *c)
 {
-    const uint64_t P = c->ranks, n = c->count, hop = !c->red.commutes && c->root;
-    return (hki_cost){.rounds = hki_log2_floor(c->ranks) + hop,
-                      .messages = 1,
-                      .busiest = n,
-                      .total = (P - 1 + hop) * n};
+    const uint32_t hop = !c->red.commutes && c->root;
+    return hki_cost_messages(c, hki_log2_floor(c->ranks) + hop, 1, c->ranks - 1 + hop);
 }
 
 const hki_algo hki_algo_reduce_binomial = {

@@ -26,14 +26,6 @@ static void emit(hki_plan *p, const hki_call *c)
         hki_plan_send(p, c->root, hki_in(c));
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    return (hki_cost){.rounds = 1,
-                      .messages = 1,
-                      .busiest = c->count,
-                      .total = (c->ranks - 1) * (uint64_t)c->count};
-}
-
 const hki_algo hki_algo_reduce_direct = {
     .name = "direct",
     .summary = "every rank sends to the root, which reduces: one round, one rounding",
@@ -42,5 +34,5 @@ const hki_algo hki_algo_reduce_direct = {
     .traits = HKI_RANK_ORDER | HKI_REDUCES_ONCE | HKI_ENCODES,
     .order = HKI_ORDER_ANY,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_to_root,
 };

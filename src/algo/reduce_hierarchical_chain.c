@@ -5,12 +5,12 @@
  * on. Every link carries the vector once. H rounds or one more, pipelined by chunks. */
 #include "algo/hosts.h"
 
-/* The agent's part; last: on the root's host. */
-static void reduce_rail(hki_plan *p, const hki_hosts *k, uint32_t rail, uint32_t last)
+/* The agent's part. */
+static void reduce_rail(hki_plan *p, const hki_hosts *k, uint32_t rail)
 {
     const hki_call *c = k->call;
     uint32_t before, after;
-    hki_hosts_neighbors(k, last, &after, &before); /* the sums travel backwards */
+    const uint32_t last = hki_hosts_neighbors(k, &after, &before); /* the sums travel backwards */
     const hki_slice in = hki_blocks_of(HKI_IN, rail, 1), out = hki_blocks_of(HKI_OUT, rail, 1);
     hki_slice src[k->size + 1], sum = in;
     uint32_t n = 0;
@@ -33,12 +33,11 @@ static void reduce_rail(hki_plan *p, const hki_hosts *k, uint32_t rail, uint32_t
 static void emit(hki_plan *p, const hki_call *c)
 {
     const hki_hosts k = hki_hosts_of(c);
-    const uint32_t last = k.layout ? k.layout->host[c->root] : c->root / k.size;
 
     for (uint32_t rail = 0; rail < hki_in_blocks(c); rail++) {
         const uint32_t agent = hki_hosts_agent(&k, k.me, rail);
         if (c->rank == agent)
-            reduce_rail(p, &k, rail, last);
+            reduce_rail(p, &k, rail);
         else
             hki_plan_send(p, agent, hki_blocks_of(HKI_IN, rail, 1));
         if (c->rank == c->root && c->rank != agent)

@@ -33,12 +33,6 @@ static void emit(hki_plan *p, const hki_call *c)
     (c->op == HKI_SCAN ? emit_inclusive : emit_exclusive)(p, c);
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = P - 1, .messages = 1, .busiest = n, .total = (P - 1) * n};
-}
-
 const hki_algo hki_algo_scan_chain = {
     .name = "chain",
     .summary = "from rank to rank along a chain: least bytes, pipelined by chunks",
@@ -46,5 +40,5 @@ const hki_algo hki_algo_scan_chain = {
     .span = HKI_SPAN_VECTOR,
     .traits = HKI_RANK_ORDER,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_chain,
 };

@@ -31,12 +31,9 @@ static void emit(hki_plan *p, const hki_call *c)
 static hki_cost cost(const hki_call *c)
 {
     const uint32_t shifts = first_rank(c), members = c->ranks - shifts;
-    const uint64_t doublings = hki_log2_ceil(members), messages = shifts + doublings;
-    const uint64_t all = (shifts + doublings) * members - ((1U << doublings) - 1);
-    return (hki_cost){.rounds = shifts + hki_log2_floor(members),
-                      .messages = messages,
-                      .busiest = messages * c->count,
-                      .total = all * c->count};
+    const uint64_t doublings = hki_log2_ceil(members), most = shifts + doublings;
+    return hki_cost_messages(c, shifts + hki_log2_floor(members), most,
+                             most * members - ((1U << doublings) - 1));
 }
 
 const hki_algo hki_algo_scan_recursive_doubling = {

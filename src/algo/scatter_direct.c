@@ -17,17 +17,11 @@ static void emit(hki_plan *p, const hki_call *c)
     hki_plan_copy(p, hki_out(c), hki_in_part(c, P, me));
 }
 
-static hki_cost cost(const hki_call *c)
-{
-    const uint64_t P = c->ranks, n = c->count;
-    return (hki_cost){.rounds = 1, .messages = P - 1, .busiest = (P - 1) * n, .total = (P - 1) * n};
-}
-
 const hki_algo hki_algo_scatter_direct = {
     .name = "direct",
     .summary = "the root sends to every rank: one round",
     .ops = HKI_OP_BIT(HKI_SCATTER) | HKI_OP_BIT(HKI_SCATTER_V),
     .span = HKI_SPAN_ONE,
     .emit = emit,
-    .cost = cost,
+    .cost = hki_cost_from_root,
 };
