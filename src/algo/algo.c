@@ -7,11 +7,11 @@
 
 const hki_algo *hki_algo_find(hki_op op, const char *name)
 {
-    for (const hki_algo *const *a = hki_algos; *a; a++)
-        if (((*a)->ops & HKI_OP_BIT(op)) && !strcmp((*a)->name, name)) return *a;
+    HKI_EACH_ALGO (a, op)
+        if (!strcmp(a->name, name)) return a;
     /* Other spellings come second: a call with hk_options.algorithm looks its name up each time. */
-    for (const hki_algo *const *a = hki_algos; *a; a++)
-        if (((*a)->ops & HKI_OP_BIT(op)) && hki_name_is(name, (*a)->name)) return *a;
+    HKI_EACH_ALGO (a, op)
+        if (hki_name_is(name, a->name)) return a;
     return NULL;
 }
 

@@ -212,6 +212,7 @@ static void sum_hosts(summation *s, const hki_layout *l, hki_slice *sums)
         sums[first] = reduce(s, sums + first, n - first);
         n = first + 1;
     }
+    HKI_ASSERT(n > 1);
     s->src = sums;
     s->n = n;
 }
@@ -271,12 +272,4 @@ void hki_order_reduce(hki_plan *p, hki_slice dst, const hki_slice *src, uint32_t
             part[i] = hki_sub(whole[i], at, blocks);
         reduce_part(p, hki_sub(dst, at, blocks), part, n);
     }
-}
-
-void hki_reduce_all(hki_plan *p, const hki_call *c, hki_slice dst, hki_slice own)
-{
-    hki_slice src[c->ranks];
-    for (uint32_t r = 0; r < c->ranks; r++)
-        src[r] = r == c->rank ? own : hki_from(r);
-    hki_order_reduce(p, dst, src, c->ranks);
 }

@@ -26,7 +26,5 @@ bool hki_order_is_nested(const hki_call *);
 /* Does what hki_plan_reduce does, but in the reference's order. `src` has all operands, in the
  * order of their ranks or hosts. It may overwrite those in TEMP. */
 void hki_order_reduce(hki_plan *, hki_slice dst, const hki_slice *src, uint32_t n);
-/* Calls it with a message from every other rank, and `own` in this rank's place. */
-void hki_reduce_all(hki_plan *, const hki_call *, hki_slice dst, hki_slice own);
 
 #endif

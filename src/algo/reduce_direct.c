@@ -5,25 +5,18 @@
  * that must be rounded once, which a tree cannot do. */
 #include "algo/order.h"
 
-/* Takes each message as it comes, so that it hides none of its sender's later calls. */
-static void reduce_copies(hki_plan *p, const hki_call *c)
-{
-    hki_slice src[c->ranks];
-    for (uint32_t r = 0; r < c->ranks; r++) {
-        src[r] = r == c->rank ? hki_in(c) : hki_plan_temp(p, hki_in(c));
-        if (r != c->rank) hki_plan_recv(p, r, src[r]);
-    }
-    hki_order_reduce(p, hki_out(c), src, c->ranks);
-}
-
 static void emit(hki_plan *p, const hki_call *c)
 {
-    if (c->rank == c->root && c->decoupling)
-        reduce_copies(p, c);
-    else if (c->rank == c->root)
-        hki_reduce_all(p, c, hki_out(c), hki_in(c));
-    else
-        hki_plan_send(p, c->root, hki_in(c));
+    if (c->rank != c->root) return hki_plan_send(p, c->root, hki_in(c));
+    hki_slice src[c->ranks];
+    for (uint32_t r = 0; r < c->ranks; r++) {
+        src[r] = r == c->rank ? hki_in(c) : hki_from(r);
+        if (r == c->rank || !c->decoupling) continue;
+        /* Takes each message as it comes, so that it hides none of its sender's later calls. */
+        src[r] = hki_plan_temp(p, hki_in(c));
+        hki_plan_recv(p, r, src[r]);
+    }
+    hki_order_reduce(p, hki_out(c), src, c->ranks);
 }
 
 const hki_algo hki_algo_reduce_direct = {

@@ -6,15 +6,6 @@
  * Sanders & Träff, "Parallel Prefix (Scan) Algorithms for MPI", EuroPVM/MPI 2006. */
 #include "algo/algo.h"
 
-static void emit_inclusive(hki_plan *p, const hki_call *c)
-{
-    if (c->rank == 0)
-        hki_plan_copy(p, hki_out(c), hki_in(c));
-    else
-        hki_plan_recv_reduce(p, c->rank - 1, hki_out(c), hki_in(c));
-    if (c->rank + 1 < c->ranks) hki_plan_send(p, c->rank + 1, hki_out(c));
-}
-
 static void emit_exclusive(hki_plan *p, const hki_call *c)
 {
     if (c->rank == 0) return hki_plan_send(p, 1, hki_in(c));
@@ -30,7 +21,12 @@ static void emit_exclusive(hki_plan *p, const hki_call *c)
 
 static void emit(hki_plan *p, const hki_call *c)
 {
-    (c->op == HKI_SCAN ? emit_inclusive : emit_exclusive)(p, c);
+    if (c->op == HKI_EXSCAN) return emit_exclusive(p, c);
+    if (c->rank == 0)
+        hki_plan_copy(p, hki_out(c), hki_in(c));
+    else
+        hki_plan_recv_reduce(p, c->rank - 1, hki_out(c), hki_in(c));
+    if (c->rank + 1 < c->ranks) hki_plan_send(p, c->rank + 1, hki_out(c));
 }
 
 const hki_algo hki_algo_scan_chain = {

@@ -99,9 +99,10 @@ static bool is_agent(const block_tree *t, tree_level level)
     return level == RANKS || (!t->position[RANKS] && (level == HOSTS || !t->position[HOSTS]));
 }
 
-static forest forest_of(hki_plan *p, const hki_call *c, const hki_layout *sites, uint32_t blocks)
+static forest forest_of(hki_plan *p, const hki_call *c, const hki_layout *sites,
+                        hki_tree_shape shape, block_tree *tree, uint32_t blocks)
 {
-    forest f = {.plan = p, .call = c, .hosts = c->layout, .sites = sites, .blocks = blocks};
+    forest f = {p, c, c->layout, sites, shape, .blocks = blocks, .tree = tree};
     f.host = group_of(f.hosts, c->rank);
     f.site = group_of(sites, f.host);
     f.size[SITES] = count_sites(c, sites);
@@ -317,9 +318,7 @@ void hki_sites_emit(hki_plan *p, const hki_call *c, hki_tree_shape shape)
                                 ? 1
                                 : (uint32_t)hki_max(hki_in_blocks(c), hki_out_blocks(c));
     block_tree tree[blocks];
-    forest f = forest_of(p, c, hki_sites_of(c), blocks);
-    f.tree = tree;
-    f.shape = shape;
+    forest f = forest_of(p, c, hki_sites_of(c), shape, tree, blocks);
     for (uint32_t b = 0; b < blocks; b++)
         tree[b] = (block_tree){.owner = owner_of(&f, b), .sum = hki_blocks_of(HKI_IN, b, 1)};
     place_in_trees(&f);
@@ -334,9 +333,7 @@ void hki_sites_emit(hki_plan *p, const hki_call *c, hki_tree_shape shape)
 void hki_sites_gather(hki_plan *p, const hki_call *c, const uint32_t *owner, hki_tree_shape shape)
 {
     block_tree tree[hki_out_blocks(c)];
-    forest f = forest_of(p, c, c->layout->sites, hki_out_blocks(c));
-    f.tree = tree;
-    f.shape = shape;
+    forest f = forest_of(p, c, c->layout->sites, shape, tree, hki_out_blocks(c));
     for (uint32_t b = 0; b < f.blocks; b++)
         tree[b] = (block_tree){.owner = owner[b]};
     place_in_trees(&f);

@@ -11,7 +11,7 @@
 #include <string.h>
 
 typedef struct rule {
-    hki_op op;
+    hki_op op;          /* HKI_SCAN: also HKI_EXSCAN */
     unsigned where;     /* any of these places, and what else must be so */
     uint32_t max_ranks; /* with HOSTS: hosts */
     size_t max_bytes;
@@ -94,7 +94,6 @@ static const rule rules[] = {
     {HKI_REDUCE, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
     {HKI_REDUCE, FAR | SUMMED | DISTANT, HKI_DIRECT_PEERS, MIB(2), "direct"},
     {HKI_SCAN, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
-    {HKI_EXSCAN, FAR | SUMMED, HKI_DIRECT_PEERS, KIB(64), "direct"},
     {HKI_BARRIER, FAR, HKI_DIRECT_PEERS, SIZE_MAX, "direct"},
     {HKI_BARRIER, ALL, ANY, SIZE_MAX, "dissemination"},
 
@@ -225,12 +224,6 @@ static const rule rules[] = {
     {HKI_SCAN, ALL, ANY, SIZE_MAX, "chain"},
     {HKI_SCAN, ALL, ANY, SIZE_MAX, "recursive_doubling"},
     {HKI_SCAN, ALL, ANY, SIZE_MAX, "direct"},
-    {HKI_EXSCAN, HKI_LOCAL, 8, KIB(2), "direct"},
-    {HKI_EXSCAN, HKI_LOCAL, ANY, KIB(128), "recursive_doubling"},
-    {HKI_EXSCAN, REMOTE | PER_HOST, ANY, KIB(16), "recursive_doubling"},
-    {HKI_EXSCAN, ALL, ANY, SIZE_MAX, "chain"},
-    {HKI_EXSCAN, ALL, ANY, SIZE_MAX, "recursive_doubling"},
-    {HKI_EXSCAN, ALL, ANY, SIZE_MAX, "direct"},
 };
 
 hki_where hki_where_of(bool leaves_host, bool oversubscribed)
@@ -355,8 +348,7 @@ static bool able(const hki_algo *a, const hki_call *c, bool strict)
 /* Can it do the call, and well enough? strict: with results that do not depend on the choice. */
 static bool suits(const hki_algo *a, const hki_call *c, hki_wish wish, bool strict)
 {
-    return (a->ops & HKI_OP_BIT(c->op)) && !hki_wish_excludes(wish, a) && able(a, c, strict) &&
-           !rounds_too_often(a, c);
+    return a && !hki_wish_excludes(wish, a) && able(a, c, strict) && !rounds_too_often(a, c);
 }
 
 /* Where fewer rounds stop paying for more bytes, that size is proportional to the link's
@@ -396,7 +388,7 @@ static size_t limit_of(const rule *r, const hki_call *c, hki_where where)
 {
     const hki_layout *l = c->layout;
     const uint32_t hosts = l ? l->hosts : c->ranks;
-    if (r->op != c->op || !(r->where & where)) return 0;
+    if (r->op != (c->op == HKI_EXSCAN ? HKI_SCAN : c->op) || !(r->where & where)) return 0;
     if ((r->where & HOSTS) && !hki_layout_hierarchical(l)) return 0;
     if ((r->where & UNEVEN) && !(l && l->is_uneven)) return 0;
     if ((r->where & MANY) && c->ranks <= FEW_RANKS) return 0;
@@ -424,7 +416,7 @@ static const hki_algo *by_measurement(const hki_tuned *t, const hki_call *c, hki
             where != hki_where_of(false, k->oversubscribed) || strcmp(k->op, hki_op_name(c->op)))
             continue;
         const hki_algo *a = hki_algo_find(c->op, k->algorithm);
-        if (a && suits(a, c, wish, strict)) return a;
+        if (suits(a, c, wish, strict)) return a;
     }
     return NULL;
 }
@@ -432,7 +424,7 @@ static const hki_algo *by_measurement(const hki_tuned *t, const hki_call *c, hki
 static const hki_algo *if_it_suits(const char *name, const hki_call *c, hki_wish wish, bool strict)
 {
     const hki_algo *a = hki_algo_find(c->op, name);
-    return a && suits(a, c, wish, strict) && hki_order_matches(a, c) ? a : NULL;
+    return suits(a, c, wish, strict) && hki_order_matches(a, c) ? a : NULL;
 }
 
 /* With declared sites, the choice does not depend on the links, so neither do the bits. */
@@ -495,7 +487,7 @@ static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wis
         const rule *r = &rules[i];
         if (hki_max(bytes, 1) > limit_of(r, c, where)) continue;
         const hki_algo *a = hki_algo_find(c->op, r->name);
-        if (!a || !suits(a, c, wish, strict)) continue;
+        if (!suits(a, c, wish, strict)) continue;
         if (hki_order_matches(a, c)) return a;
         if (!(r->where & LATENCY) && !hki_call_model(c)) break;
     }
@@ -504,9 +496,8 @@ static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wis
 
 static const hki_algo *first_able(const hki_call *c, hki_wish wish, bool strict)
 {
-    for (const hki_algo *const *a = hki_algos; *a; a++)
-        if (((*a)->ops & HKI_OP_BIT(c->op)) && !hki_wish_excludes(wish, *a) && able(*a, c, strict))
-            return *a;
+    HKI_EACH_ALGO (a, c->op)
+        if (!hki_wish_excludes(wish, a) && able(a, c, strict)) return a;
     return NULL;
 }
 
