@@ -6,21 +6,17 @@
 
 #include <stdio.h>
 
-static hk_status unknown_memory(hk_comm *comm, const char *call, const char *argument, int code)
-{
-    char name[56];
-    hki_gpu_error_name(code, name, sizeof name);
-    return hki_error(comm, HK_SYSTEM,
-                     "%s: the CPU cannot read %s, and the CUDA driver failed when asked about it: "
-                     "%s in cuPointerGetAttributes. Check earlier CUDA calls for errors",
-                     call, argument, name);
-}
-
 static hk_status locate(hk_comm *comm, const char *call, const char *argument, const void *at,
                         hki_location *where)
 {
     *where = at ? hki_device_locate(&comm->engine->device, at) : (hki_location){.gpu = HKI_HOST};
-    return where->error ? unknown_memory(comm, call, argument, where->error) : HK_OK;
+    if (!where->error) return HK_OK;
+    char name[56];
+    hki_gpu_error_name(where->error, name, sizeof name);
+    return hki_error(comm, HK_SYSTEM,
+                     "%s: the CPU cannot read %s, and the CUDA driver failed when asked about it: "
+                     "%s in cuPointerGetAttributes. Check earlier CUDA calls for errors",
+                     call, argument, name);
 }
 
 hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument, const void *at)

@@ -28,21 +28,15 @@ HK_API hk_status hk_mem_free(hk_comm *comm, void *ptr)
     return status;
 }
 
-/* Returns whether an operation of any communicator of this process uses the memory. The lock is
- * held. */
-static hk_status not_while_used(hk_comm *comm, const void *ptr, size_t bytes, const char *call)
+/* Pages must not move while an operation of any communicator of this process uses them. Nor may
+ * pinned ones, which a GPU copies by their physical address. The lock is held. */
+static hk_status check_movable(hk_comm *comm, const uint8_t *ptr, size_t bytes, const char *call)
 {
     for (const hki_poller *p = comm->engine->pollers; p; p = p->next)
         if (hki_tasks_use(&hki_comm_of(p)->tasks, ptr, bytes))
             return hki_error(comm, HK_INVALID,
                              "%s: an operation on that memory is under way: wait for it first",
                              call);
-    return HK_OK;
-}
-
-/* A GPU copies from and to pinned pages by their physical address. So they must not move. */
-static hk_status not_while_pinned(hk_comm *comm, const uint8_t *ptr, size_t bytes, const char *call)
-{
     hki_device *d = &comm->engine->device;
     if (!bytes) return HK_OK;
     if (!hki_device_pinned(d, ptr) && !hki_device_pinned(d, ptr + bytes - 1)) return HK_OK;
@@ -62,8 +56,7 @@ HK_API hk_status hk_mem_register(hk_comm *comm, void *ptr, size_t bytes)
     hki_engine *e = comm->engine;
     hki_lock_take(&e->lock);
     status = hki_host_only(comm, "hk_mem_register", "ptr", ptr);
-    if (!status) status = not_while_used(comm, ptr, bytes, "hk_mem_register");
-    if (!status) status = not_while_pinned(comm, ptr, bytes, "hk_mem_register");
+    if (!status) status = check_movable(comm, ptr, bytes, "hk_mem_register");
     const char *why = status ? NULL : hki_segment_register(e->segment, ptr, bytes);
     e->shares_memory |= !status && !why;
     hki_lock_give(&e->lock);
@@ -90,8 +83,7 @@ HK_API hk_status hk_mem_deregister(hk_comm *comm, void *ptr)
     if (status || !ptr) return status;
     hki_lock_take(&comm->engine->lock);
     const size_t bytes = hki_segment_registered(comm->engine->segment, ptr);
-    status = not_while_used(comm, ptr, bytes, "hk_mem_deregister");
-    if (!status) status = not_while_pinned(comm, ptr, bytes, "hk_mem_deregister");
+    status = check_movable(comm, ptr, bytes, "hk_mem_deregister");
     const bool found = !status && hki_segment_disown(comm->engine->segment, ptr);
     hki_lock_give(&comm->engine->lock);
     return found || status

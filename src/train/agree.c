@@ -79,9 +79,8 @@ hk_status hki_agree_same(hk_comm *comm, const hk_buckets *b, const hki_bucket_la
     int64_t failure[2] = {status, status ? hk_comm_rank(comm) : hk_comm_ranks(comm)};
     const hk_buckets anyone = {.comm = comm, .rank = (uint32_t)hk_comm_rank(comm)};
     hk_status sent = hk_all_reduce(failure, failure, 2, HK_I64, HK_MIN, comm, NULL, NULL);
-    if (sent && status) return status;
-    if (sent) return hki_train_failed(&anyone, sent, "agreeing on buckets");
     if (status) return status;
+    if (sent) return hki_train_failed(&anyone, sent, "agreeing on buckets");
     if (failure[0])
         return hki_train_error(&anyone, (hk_status)failure[0],
                                "rank %" PRId64
@@ -107,11 +106,9 @@ static bool missed(const hk_buckets *b, uint32_t rank, size_t i)
 }
 
 /* "'w2' (parameter 3) on ranks 1, 2" */
-static void add_param(hki_writer *t, const hk_buckets *b, size_t i)
+static void add_param(hki_writer *t, const hk_buckets *b, size_t i, uint32_t on)
 {
-    uint32_t on = 0, shown = 0;
-    for (uint32_t r = 0; r < b->ranks; r++)
-        on += missed(b, r, i);
+    uint32_t shown = 0;
     if (b->params[i].name)
         hki_append(t, "'%.80s' (parameter %zu)", b->params[i].name, i);
     else
@@ -132,12 +129,12 @@ hk_status hki_agree_missing(hk_buckets *b)
     hki_writer t = {list, sizeof list, 0};
     size_t missing = 0;
     for (size_t i = 0; i < b->n; i++) {
-        bool any = false;
-        for (uint32_t r = 0; r < b->ranks && !any; r++)
-            any = missed(b, r, i);
-        if (!any || ++missing > SHOWN) continue;
+        uint32_t on = 0;
+        for (uint32_t r = 0; r < b->ranks; r++)
+            on += missed(b, r, i);
+        if (!on || ++missing > SHOWN) continue;
         if (missing > 1) hki_append(&t, "; ");
-        add_param(&t, b, i);
+        add_param(&t, b, i, on);
     }
     if (missing > SHOWN) hki_append(&t, "; and %zu more", missing - SHOWN);
     return hki_train_error(

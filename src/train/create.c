@@ -160,11 +160,10 @@ HK_API hk_status hk_buckets_set_bytes(hk_buckets *b, size_t bucket_bytes, size_t
         return status;
     }
     pthread_mutex_lock(&b->lock);
-    const hki_bucket_layout old = b->layout;
+    hki_bucket_layout old = b->layout;
     b->layout = fresh;
-    fresh = old;
     pthread_mutex_unlock(&b->lock);
-    hki_bucket_layout_free(&fresh, b->comm);
+    hki_bucket_layout_free(&old, b->comm);
     return HK_OK;
 }
 

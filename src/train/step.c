@@ -95,21 +95,14 @@ static bool zero_unused(hk_buckets *b)
     return any;
 }
 
-/* These bytes are a positive number in every floating-point type, and so are sums and averages of
- * it and zeros. */
-static void raise_flag(hk_buckets *b)
-{
-    memset(b->layout.flag, 0x3c, hk_dtype_size(b->layout.buckets[b->layout.n - 1].dtype));
-}
-
-/* Was the flag raised anywhere? It is lowered for the next step. */
-static bool lower_flag(hk_buckets *b)
+/* Fills the flag with a byte. Returns whether it was raised, on any rank if it is reduced. */
+static bool set_flag(hk_buckets *b, uint8_t byte)
 {
     const size_t size = hk_dtype_size(b->layout.buckets[b->layout.n - 1].dtype);
     uint8_t any = 0;
     for (size_t i = 0; i < size; i++)
         any |= b->layout.flag[i];
-    memset(b->layout.flag, 0, size);
+    memset(b->layout.flag, byte, size);
     return any != 0;
 }
 
@@ -119,7 +112,7 @@ static hk_status conclude(hk_buckets *b, bool mine)
 {
     HKI_ASSERT(b->finishing && b->launched == b->layout.n);
     hk_status status = hki_feedback_end_step(b);
-    bool any = b->layout.flag && lower_flag(b);
+    bool any = b->layout.flag && set_flag(b, 0);
     if (!b->layout.flag && !b->allow_unused) status = hki_agree_any(b, mine, &any);
     if (!status && any) status = hki_agree_missing(b);
     if (!status && b->check_hash) status = hki_agree_gradients(b);
@@ -152,10 +145,9 @@ static hk_status reduce(hk_buckets *b)
     HKI_ASSERT(b->finishing);
     const bool unused = zero_unused(b);
     hk_status status = HK_OK;
-    if (b->layout.flag && b->launched < b->layout.n) {
-        lower_flag(b);
-        if (unused) raise_flag(b);
-    }
+    /* Bytes of 0x3c are a positive number in every floating-point type, and so are sums and
+     * averages of it and zeros. */
+    if (b->layout.flag && b->launched < b->layout.n) set_flag(b, unused ? 0x3c : 0);
     while (!b->failed && b->launched < b->layout.n) {
         status = launch(b);
         if (status && !hk_breaks(status))
@@ -171,7 +163,7 @@ static hk_status reduce(hk_buckets *b)
     if (ended) fail(b, ended);
     if (b->failed) {
         status = hki_train_error(NULL, b->failed, "hk_buckets_finish: %s", b->failure);
-        if (b->layout.flag) lower_flag(b);
+        if (b->layout.flag) set_flag(b, 0);
     } else {
         pthread_mutex_unlock(&b->lock);
         status = conclude(b, unused);
