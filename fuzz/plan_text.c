@@ -10,12 +10,12 @@ enum { RANKS = 5 };
 static void round_trip(const hki_plan *p)
 {
     char error[HKI_TEXT_ERROR];
-    const size_t len = hki_plan_print(p, NULL, 0);
+    const size_t len = hki_plan_print(p, 0, 0, NULL, 0);
     char *text = malloc(len + 1);
     size_t end = 0;
     hki_plan again;
     hki_plan_init(&again);
-    MUST(text && hki_plan_print(p, text, len + 1) == len);
+    MUST(text && hki_plan_print(p, 0, 0, text, len + 1) == len);
     MUST(!hki_plan_parse(text, len, &end, &again, error) && end == len);
     MUST(hki_plan_equal(p, &again));
     hki_plan_fini(&again);

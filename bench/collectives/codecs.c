@@ -20,7 +20,7 @@ static void sum(const hki_codec *none)
     static const hki_reduction r = {.op = HKI_SUM};
     const void *const from[] = {b, c};
     void *const to = a;
-    hki_fold(HK_F32, &to, 1, from, 2, COUNT, &r, true);
+    hki_fold_by(hki_fold_find(HK_F32, &r), &to, 1, from, 2, COUNT, &r, true);
 }
 
 static void encode(const hki_codec *codec) { codec->encode(bytes, b, COUNT); }

@@ -170,7 +170,7 @@ static void put_step(hki_writer *w, const hki_plan *p, const hki_step *s)
     hki_append(w, "\n");
 }
 
-size_t hki_plan_print_chunks(const hki_plan *p, size_t width, uint32_t depth, char *buf, size_t cap)
+size_t hki_plan_print(const hki_plan *p, size_t width, uint32_t depth, char *buf, size_t cap)
 {
     hki_writer w = {.buf = buf, .cap = cap};
     if (cap) *buf = 0;
@@ -189,11 +189,6 @@ size_t hki_plan_print_chunks(const hki_plan *p, size_t width, uint32_t depth, ch
     }
     if (p->stage != stage) hki_append(&w, "stage %u\n", p->stage);
     return w.len;
-}
-
-size_t hki_plan_print(const hki_plan *p, char *buf, size_t cap)
-{
-    return hki_plan_print_chunks(p, 0, 0, buf, cap);
 }
 
 /* ---- Equal */

@@ -32,10 +32,8 @@ enum {
 #define HKI_TEXT_FORMAT 1
 
 /* Returns the length of the whole text; what fits is written, and ended with 0 if cap > 0 (as
- * snprintf). */
-size_t hki_plan_print(const hki_plan *, char *buf, size_t cap);
-/* The same with the line "chunks K of width, depth d"; width 0: without. */
-size_t hki_plan_print_chunks(const hki_plan *, size_t width, uint32_t depth, char *buf, size_t cap);
+ * snprintf). It has the line "chunks K of width, depth d" unless width is 0. */
+size_t hki_plan_print(const hki_plan *, size_t width, uint32_t depth, char *buf, size_t cap);
 
 /* Reads one plan from text[*used .. len), which may hold several; *used moves to where the next one
  * begins, len after the last. Line numbers in errors count from the start of text. `out` must have

@@ -14,7 +14,7 @@ static unsigned long compared;
 static void round_trip(const hki_plan *p)
 {
     size_t used = 0;
-    const size_t len = hki_plan_print(p, text, sizeof text);
+    const size_t len = hki_plan_print(p, 0, 0, text, sizeof text);
     assert_true(len < sizeof text);
     assert_int_equal(strlen(text), len);
     if (hki_plan_parse(text, len, &used, &parsed, error)) fail_msg("%s in:\n%s", error, text);
@@ -129,7 +129,7 @@ static void test_texts_are_for_reading(void **state)
     hki_plan_await(p, 0, 2);
     assert_int_equal(hki_plan_end(p), HK_OK);
     hki_plan_fuse(p);
-    hki_plan_print_chunks(p, 100, 2, text, sizeof text);
+    hki_plan_print(p, 100, 2, text, sizeof text);
     assert_string_equal(text, "plan reduce example, rank 3 of 4, 1002 f32 avg, root 3, in place, "
                               "hosts 0 1 0 0, rates 1 0.05, parts 5, span 5\n"
                               "chunks 3 of 100, depth 2\n"
@@ -154,9 +154,9 @@ static void test_print_reports_what_it_needs(void **state)
     const hki_algo *a = hki_algo_find(HKI_BARRIER, "dissemination");
     assert_non_null(a);
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
-    const size_t len = hki_plan_print(&plans.plan[0], text, sizeof text);
-    assert_int_equal(hki_plan_print(&plans.plan[0], NULL, 0), len);
-    assert_int_equal(hki_plan_print(&plans.plan[0], small, sizeof small), len);
+    const size_t len = hki_plan_print(&plans.plan[0], 0, 0, text, sizeof text);
+    assert_int_equal(hki_plan_print(&plans.plan[0], 0, 0, NULL, 0), len);
+    assert_int_equal(hki_plan_print(&plans.plan[0], 0, 0, small, sizeof small), len);
     assert_int_equal(strlen(small), sizeof small - 1);
     assert_memory_equal(small, text, sizeof small - 1);
 }
@@ -267,7 +267,7 @@ static void test_damaged_texts(void **state)
     const hki_algo *a = hki_algo_find(HKI_ALL_REDUCE, "circulant");
     assert_non_null(a);
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
-    const size_t len = hki_plan_print(&plans.plan[2], good, sizeof good);
+    const size_t len = hki_plan_print(&plans.plan[2], 0, 0, good, sizeof good);
     assert_true(len < sizeof good);
     for (unsigned k = 0; k < 20000; k++) {
         static char spoilt[1024];

@@ -126,13 +126,6 @@ void hki_fold_by(hki_folder f, void *const *dst, unsigned ndst, const void *cons
     if (HKI_UNLIKELY(differs)) fp_set(fp);
 }
 
-void hki_fold(hk_dtype dtype, void *const *dst, unsigned ndst, const void *const *src,
-              unsigned nsrc, size_t count, const hki_reduction *r, bool apply_scaling)
-{
-    HKI_ASSERT(nsrc >= 1 && ndst >= 1 && ndst <= HKI_FOLD_MAX_DST);
-    if (count) hki_fold_by(hki_fold_find(dtype, r), dst, ndst, src, nsrc, count, r, apply_scaling);
-}
-
 void hki_convert(hki_convert_fn plain, hki_convert_fn vectors, void *to, const void *from,
                  size_t count)
 {

@@ -21,7 +21,7 @@
  * the reference is used. hki_kern_init chooses the entries once for each process. HOCKET_ISA forces
  * one by name.
  *
- * hki_fold sets the floating-point environment to round-to-nearest without FTZ and DAZ, and
+ * hki_fold_by sets the floating-point environment to round-to-nearest without FTZ and DAZ, and
  * restores it at the end.
  *
  * Any thread may call these functions. They take no lock, allocate nothing and keep no pointer. */
@@ -99,8 +99,6 @@ void hki_fp_restore(uint64_t);
 hki_folder hki_fold_find(hk_dtype dtype, const hki_reduction *r);
 void hki_fold_by(hki_folder, void *const *dst, unsigned ndst, const void *const *src, unsigned nsrc,
                  size_t count, const hki_reduction *r, bool apply_scaling);
-void hki_fold(hk_dtype dtype, void *const *dst, unsigned ndst, const void *const *src,
-              unsigned nsrc, size_t count, const hki_reduction *r, bool apply_scaling);
 void hki_copy(void *dst, const void *src, size_t bytes);
 #define HKI_LONG_COPY 1024 /* bytes below which memcpy is as good */
 static inline void hki_copy_any(void *dst, const void *src, size_t bytes)

@@ -265,7 +265,7 @@ static void run_one(hk_dtype t, const hki_reduction *r, unsigned nsrc, unsigned 
                                                                           : &outs[k];
         dst[k] = buffer_at(to[k], offset);
     }
-    hki_fold(t, dst, ndst, src, nsrc, count, r, apply);
+    hki_fold_by(hki_fold_find(t, r), dst, ndst, src, nsrc, count, r, apply);
     for (unsigned k = 0; k < ndst; k++) {
         if (memcmp(dst[k], wanted, bytes)) {
             size_t i = 0;
@@ -348,7 +348,7 @@ static void works_without_init(void **state)
     void *d = &a;
     const void *s[] = {&a, &b};
     const hki_reduction r = {.op = HKI_SUM};
-    hki_fold(HK_I32, &d, 1, s, 2, 1, &r, true);
+    hki_fold_by(hki_fold_find(HK_I32, &r), &d, 1, s, 2, 1, &r, true);
     assert_int_equal(a, 42);
 }
 
@@ -424,7 +424,7 @@ static void every_half(void **state)
                                          .factor = scales[k]};
                 void *d = out;
                 const void *s = in;
-                hki_fold(t, &d, 1, &s, 1, EXHAUSTIVE, &r, true);
+                hki_fold_by(hki_fold_find(t, &r), &d, 1, &s, 1, EXHAUSTIVE, &r, true);
                 for (unsigned i = 0; i < EXHAUSTIVE; i++) {
                     const uint64_t v = i;
                     assert_int_equal(out[i], expect(t, &v, 1, &r, true));
@@ -480,9 +480,9 @@ static void same_bits_fold(hk_dtype t, const hki_reduction *r, unsigned nsrc, co
         src[k] = in[k];
     }
     hki_kern_init("ref");
-    hki_fold(t, &d, 1, src, nsrc, N, r, true);
+    hki_fold_by(hki_fold_find(t, r), &d, 1, src, nsrc, N, r, true);
     hki_kern_init(name);
-    hki_fold(t, &e, 1, src, nsrc, N, r, true);
+    hki_fold_by(hki_fold_find(t, r), &e, 1, src, nsrc, N, r, true);
     assert_memory_equal(ref, out, N * hk_dtype_size(t));
     other_ways(t, r, src, nsrc, N, ref);
 }
@@ -511,7 +511,7 @@ static uint64_t fact(hk_dtype t, hki_rop op, hki_scaling f, unsigned n, const ui
         set(t, &in[k], 0, v[k]);
         src[k] = &in[k];
     }
-    hki_fold(t, &d, 1, src, n, 1, &r, true);
+    hki_fold_by(hki_fold_find(t, &r), &d, 1, src, n, 1, &r, true);
     return out;
 }
 #define FACT(t, op, scaling, ...)                                                                  \
@@ -613,7 +613,7 @@ static void user_order(void **state)
         for (unsigned k = 1; k < RANKS; k++)
             matrix_op(want, in[k], COUNT, HK_U32, NULL);
         void *d = in[to];
-        hki_fold(HK_U32, &d, 1, src, RANKS, COUNT, &r, true);
+        hki_fold_by(hki_fold_find(HK_U32, &r), &d, 1, src, RANKS, COUNT, &r, true);
         assert_memory_equal(in[to], want, sizeof want);
     }
 }
@@ -633,7 +633,7 @@ static void exact_buffers(void **state)
                     src[k] = own[k] = calloc(count, hk_dtype_size(t));
                     assert_non_null(own[k]);
                 }
-                hki_fold(t, &d, 1, src, n, count, &r, true);
+                hki_fold_by(hki_fold_find(t, &r), &d, 1, src, n, count, &r, true);
                 for (size_t i = 0; i < count; i++)
                     assert_true(get(t, d, i) == 0);
                 for (unsigned k = 0; k < n; k++)
@@ -666,7 +666,7 @@ static void caller_environment(void **state)
             }
             set_environment(HOSTILE);
             const bool plain = hki_fp_plain();
-            hki_fold(t, &d, 1, src, 2, COUNT, &r, true);
+            hki_fold_by(hki_fold_find(t, &r), &d, 1, src, 2, COUNT, &r, true);
             const uint64_t after = environment() & SETTINGS;
             set_environment(saved);
             assert_false(plain);
@@ -736,7 +736,7 @@ static void *switching_thread(void *arg)
         void *d = a;
         const void *s[] = {a, a};
         if (i % 16 == 0) hki_kern_init((i / 16 + id) % 2 ? "ref" : NULL);
-        hki_fold(HK_F32, &d, 1, s, 2, 9, &r, true);
+        hki_fold_by(hki_fold_find(HK_F32, &r), &d, 1, s, 2, 9, &r, true);
         for (int k = 0; k < 9; k++)
             if (a[k] != (float)(2 * k + 2)) return arg;
     }

@@ -31,7 +31,7 @@ static void check_through_text(const hki_algo *a, hki_op op)
     if (!p) fail_msg("%s", error);
     size_t len = 0;
     for (uint32_t r = 0; r < 5; r++)
-        len += hki_plan_print_chunks(p->at[4 - r], 64, 2, text + len, sizeof text - len);
+        len += hki_plan_print(p->at[4 - r], 64, 2, text + len, sizeof text - len);
     assert_true(len < sizeof text);
     hki_plans *q = hki_plans_read(text, len, error);
     if (!q) fail_msg("%s", error);

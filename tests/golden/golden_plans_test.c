@@ -26,7 +26,7 @@ static void print_all(const hki_algo *a, hki_op op, uint32_t ranks, uint32_t fir
     assert_int_equal(world_plans_build(&plans, a, &w), HK_OK);
     for (uint32_t r = 0; r < ranks; r++) {
         if (r) now[len++] = '\n';
-        len += hki_plan_print(&plans.plan[r], now + len, sizeof now - len);
+        len += hki_plan_print(&plans.plan[r], 0, 0, now + len, sizeof now - len);
         assert_true(len + 2 < sizeof now);
     }
     hki_free(l);

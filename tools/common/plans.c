@@ -138,9 +138,9 @@ hki_plans *plan_build_checked(const hki_algo *algo, hki_call call, hki_check_rep
 
 void plan_write(const hki_plan *plan, size_t chunk, unsigned depth)
 {
-    const size_t room = 1 + hki_plan_print_chunks(plan, chunk, depth, NULL, 0);
+    const size_t room = 1 + hki_plan_print(plan, chunk, depth, NULL, 0);
     char *text = tool_alloc(room);
-    hki_plan_print_chunks(plan, chunk, depth, text, room);
+    hki_plan_print(plan, chunk, depth, text, room);
     fputs(text, stdout);
     free(text);
 }
