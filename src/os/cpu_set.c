@@ -2,9 +2,7 @@
  * Reads sets of CPUs from the kernel. */
 #include "os/cpu_set.h"
 
-#include <limits.h>
 #include <sched.h>
-#include <stdarg.h>
 #include <stdio.h>
 
 uint32_t hki_cpu_set_first(const hki_cpu_set *set)
@@ -32,13 +30,8 @@ static uint32_t read_number(FILE *file, int *next)
     return digits ? number : HKI_MAX_CPUS;
 }
 
-bool hki_cpu_set_read(hki_cpu_set *set, const char *path_format, ...)
+bool hki_cpu_set_read(hki_cpu_set *set, const char *path)
 {
-    char path[PATH_MAX];
-    va_list args;
-    va_start(args, path_format);
-    vsnprintf(path, sizeof path, path_format, args);
-    va_end(args);
     *set = (hki_cpu_set){0};
     FILE *file = fopen(path, "re");
     if (!file) return false;

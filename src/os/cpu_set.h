@@ -25,8 +25,7 @@ static inline uint32_t hki_cpu_set_count(const hki_cpu_set *s) { return hki_cpu_
 
 /* These two return whether the set has a member; it is empty after an error. The first reads a list
  * such as "0-3,8" from a file, the second the affinity of the calling thread. */
-bool hki_cpu_set_read(hki_cpu_set *, const char *path_format, ...)
-    __attribute__((format(printf, 2, 3)));
+bool hki_cpu_set_read(hki_cpu_set *, const char *path);
 bool hki_cpu_set_allowed(hki_cpu_set *);
 
 #endif

@@ -11,31 +11,20 @@
 
 int hki_bell_open(char name[32])
 {
-    hki_reserve_stdio();
-    const int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return -errno;
+    const int fd = hki_socket(AF_UNIX, SOCK_DGRAM);
+    if (fd < 0) return fd;
     /* gVisor cannot autobind. Nobody can guess this name and take it first. */
     uint64_t random;
     hki_random(&random, sizeof random);
     snprintf(name, 32, "hocket-bell-%016llx", (unsigned long long)random);
     struct sockaddr_un a;
     const socklen_t n = hki_unix_name(&a, name);
-    if (!bind(fd, (struct sockaddr *)&a, n)) return fd;
-    const int e = errno;
-    hki_close(fd);
-    return -e;
+    return bind(fd, (struct sockaddr *)&a, n) ? hki_close_failed(fd) : fd;
 }
 
-void hki_bell_ring(int fd, const char *name)
-{
-    struct sockaddr_un a;
-    const socklen_t n = hki_unix_name(&a, name);
-    while (sendto(fd, "", 1, MSG_DONTWAIT | MSG_NOSIGNAL, (struct sockaddr *)&a, n) < 0 &&
-           errno == EINTR) {
-    }
-    /* If the queue is full, the bell is ringing already. If the socket does not exist, nobody
-     * sleeps there. */
-}
+/* If the queue is full, the bell is ringing already. If the socket does not exist, nobody sleeps
+ * there. */
+void hki_bell_ring(int fd, const char *name) { hki_bell_is_elsewhere(fd, name); }
 
 bool hki_bell_is_elsewhere(int fd, const char *name)
 {

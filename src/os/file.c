@@ -37,6 +37,15 @@ uint64_t hki_pid_namespace(void)
     return stat("/proc/self/ns/pid", &s) ? 0 : s.st_ino;
 }
 
+const char *hki_format_path(char out[256], const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    vsnprintf(out, 256, format, args);
+    va_end(args);
+    return out;
+}
+
 int hki_folder_make(const char *path)
 {
     struct stat s;

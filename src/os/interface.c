@@ -8,10 +8,8 @@
 
 long hki_link_mbit(const char *name)
 {
-    char path[128];
     long mbit;
-    snprintf(path, sizeof path, "/sys/class/net/%s/speed", name);
-    return hki_file_scan(path, "%ld", &mbit) == 1 ? mbit : -1;
+    return hki_file_scan(HKI_PATH("/sys/class/net/%s/speed", name), "%ld", &mbit) == 1 ? mbit : -1;
 }
 
 uint64_t hki_link_rate(const char *name)

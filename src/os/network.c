@@ -3,11 +3,13 @@
  * interfaces mean nothing here, unless the user gives some. */
 #include "os/network.h"
 
+#include "os/interface_counter.h"
 #include "os/os.h"
 
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <ifaddrs.h>
+#include <linux/if_link.h>
 #include <net/if.h>
 #include <net/if_arp.h>
 #include <netinet/in.h>
@@ -29,6 +31,41 @@ static bool bytes_of(const struct sockaddr *a, uint8_t out[16])
         memcpy(out + 12, &((const struct sockaddr_in *)a)->sin_addr, 4);
     }
     return true;
+}
+
+static const struct ifaddrs *find_interface(const struct ifaddrs *i, const uint8_t address[16])
+{
+    uint8_t own[16];
+    while (i && !(bytes_of(i->ifa_addr, own) && !memcmp(own, address, sizeof own)))
+        i = i->ifa_next;
+    return i;
+}
+
+bool hki_address_is_assigned(const char *address)
+{
+    struct ifaddrs *list;
+    uint8_t wanted[16];
+    char text[64];
+    hki_address_pack(address, wanted);
+    hki_address_unpack(wanted, text);
+    if (!*text || !strcmp(text, "0.0.0.0") || hki_address_is_loopback(text) || getifaddrs(&list))
+        return true;
+    const bool found = find_interface(list, wanted);
+    freeifaddrs(list);
+    return found;
+}
+
+uint32_t hki_interface_received_bytes(const uint8_t address[16])
+{
+    struct ifaddrs *all;
+    if (getifaddrs(&all)) return 0;
+    const struct ifaddrs *named = find_interface(all, address);
+    uint32_t bytes = 0;
+    for (const struct ifaddrs *i = all; named && i; i = i->ifa_next)
+        if (i->ifa_data && !strcmp(i->ifa_name, named->ifa_name))
+            bytes = ((const struct rtnl_link_stats *)i->ifa_data)->rx_bytes;
+    freeifaddrs(all);
+    return bytes;
 }
 
 static bool begins_alike(const uint8_t a[16], const uint8_t b[16], uint32_t bits)
@@ -71,30 +108,25 @@ bool hki_interface_passes(const char *list, const char *name, const uint8_t addr
 
 static bool has_attribute(const char *name, const char *attribute)
 {
-    char path[128];
-    struct stat file;
-    snprintf(path, sizeof path, "/sys/class/net/%.90s/%s", name, attribute);
-    return !stat(path, &file);
+    return !stat(HKI_PATH("/sys/class/net/%.90s/%s", name, attribute), &(struct stat){0});
 }
 
 /* Returns whether the interface is an adapter, or a bond, VLAN or bridge over one. `fastest`, if
  * given, gets the rate and NUMA node of the fastest adapter, as a connection uses only one. */
 static bool has_adapter(const char *name, int depth, hki_subnet *fastest)
 {
-    char path[128];
     bool found = has_attribute(name, "device");
     const long mbit = found && fastest ? hki_link_mbit(name) : 0;
     if (fastest && mbit / 8 > fastest->nominal_mb_per_s && mbit <= INT32_MAX) {
         fastest->nominal_mb_per_s = (uint32_t)(mbit / 8);
-        snprintf(path, sizeof path, "/sys/class/net/%.90s/device/numa_node", name);
-        if (hki_file_scan(path, "%d", &fastest->numa_node) != 1) fastest->numa_node = -1;
+        const char *node = HKI_PATH("/sys/class/net/%.90s/device/numa_node", name);
+        if (hki_file_scan(node, "%d", &fastest->numa_node) != 1) fastest->numa_node = -1;
     }
-    snprintf(path, sizeof path, "/sys/class/net/%.90s", name);
-    DIR *folder = (found && !fastest) || !depth ? NULL : opendir(path);
+    const char *own = HKI_PATH("/sys/class/net/%.90s", name);
+    DIR *folder = (found && !fastest) || !depth ? NULL : opendir(own);
     for (const struct dirent *e; folder && (e = readdir(folder));) {
         if (strncmp(e->d_name, "lower_", 6)) continue;
-        snprintf(path, sizeof path, "%.60s/%.21s", name, e->d_name);
-        found |= has_adapter(path, depth - 1, fastest);
+        found |= has_adapter(HKI_PATH("%.60s/%.21s", name, e->d_name), depth - 1, fastest);
     }
     if (folder) closedir(folder);
     return found;
@@ -102,13 +134,11 @@ static bool has_adapter(const char *name, int depth, hki_subnet *fastest)
 
 static bool is_tunnel(const struct ifaddrs *i)
 {
-    char path[64], type[16] = "";
+    char type[16] = "";
     unsigned hardware = ARPHRD_ETHER;
     if ((i->ifa_flags & IFF_POINTOPOINT) || has_attribute(i->ifa_name, "tun_flags")) return true;
-    snprintf(path, sizeof path, "/sys/class/net/%.15s/uevent", i->ifa_name);
-    hki_file_scan(path, "DEVTYPE=%15s", type);
-    snprintf(path, sizeof path, "/sys/class/net/%.15s/type", i->ifa_name);
-    hki_file_scan(path, "%u", &hardware);
+    hki_file_scan(HKI_PATH("/sys/class/net/%.15s/uevent", i->ifa_name), "DEVTYPE=%15s", type);
+    hki_file_scan(HKI_PATH("/sys/class/net/%.15s/type", i->ifa_name), "%u", &hardware);
     return !strcmp(type, "vxlan") || !strcmp(type, "geneve") ||
            (hardware != ARPHRD_ETHER && hardware != ARPHRD_INFINIBAND);
 }

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "os/os.h"
 
+#include "os/pinned.h"
+
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -113,6 +115,8 @@ uint64_t hki_descriptor_limit(void)
     return files.rlim_cur;
 }
 
+uint64_t hki_pin_limit(void) { return hki_resource_limit(RLIMIT_MEMLOCK); }
+
 void hki_descriptors_remedy(uint32_t more, char out[64])
 {
     const unsigned long long limit = hki_descriptor_limit();
@@ -141,26 +145,22 @@ int hki_memfd(size_t bytes)
     if (fd < 0 && errno == EINVAL) fd = memfd_create("hocket", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0) return -errno;
     if (ftruncate(fd, (off_t)bytes) ||
-        fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL)) {
-        const int e = errno;
-        close(fd);
-        return -e;
-    }
+        fcntl(fd, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL))
+        return hki_close_failed(fd);
     return fd;
 }
 
 bool hki_memfd_is(int fd, const char *name)
 {
-    char link[32], is[64], want[64];
-    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    char is[64], want[64];
     const int n = snprintf(want, sizeof want, "/memfd:%s", name);
-    return readlink(link, is, sizeof is) >= n && !memcmp(is, want, (size_t)n);
+    return readlink(HKI_PATH("/proc/self/fd/%d", fd), is, sizeof is) >= n &&
+           !memcmp(is, want, (size_t)n);
 }
 
-static void *map_file(int fd, size_t bytes, bool writable)
+static void *map(int fd, size_t bytes, bool writable, int flags)
 {
-    void *p = mmap(NULL, bytes, PROT_READ | (writable ? PROT_WRITE : 0), MAP_SHARED | MAP_NORESERVE,
-                   fd, 0);
+    void *p = mmap(NULL, bytes, PROT_READ | (writable ? PROT_WRITE : 0), flags, fd, 0);
     return p == MAP_FAILED ? NULL : p;
 }
 
@@ -169,7 +169,7 @@ void *hki_map_shared(int fd, size_t bytes, bool writable)
     struct stat st;
     if (fstat(fd, &st) || st.st_size < 0 || (size_t)st.st_size < bytes)
         return NULL; /* else touching it could raise SIGBUS */
-    return map_file(fd, bytes, writable);
+    return map(fd, bytes, writable, MAP_SHARED | MAP_NORESERVE);
 }
 
 void *hki_map_shared_if_sealed(int fd, size_t most, size_t *bytes)
@@ -178,20 +178,26 @@ void *hki_map_shared_if_sealed(int fd, size_t most, size_t *bytes)
     const int seals = fcntl(fd, F_GET_SEALS);
     if (seals < 0 || !(seals & F_SEAL_SHRINK) || fstat(fd, &s)) return NULL;
     *bytes = (size_t)s.st_size;
-    return map_file(fd, hki_min(*bytes, most), true);
+    return map(fd, hki_min(*bytes, most), true, MAP_SHARED | MAP_NORESERVE);
 }
 
 void *hki_map_private(size_t bytes)
 {
-    void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE,
-                   -1, 0);
-    return p == MAP_FAILED ? NULL : p;
+    return map(-1, bytes, true, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE);
+}
+
+void *hki_map_for_pinning(size_t bytes)
+{
+    void *p = map(-1, bytes, true, MAP_PRIVATE | MAP_ANONYMOUS);
+    if (!p || !madvise(p, bytes, MADV_DONTFORK)) return p;
+    munmap(p, bytes);
+    return NULL;
 }
 
 void *hki_map_keys(size_t bytes)
 {
-    void *p = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (p == MAP_FAILED) return NULL;
+    void *p = map(-1, bytes, true, MAP_PRIVATE | MAP_ANONYMOUS);
+    if (!p) return NULL;
     madvise(p, bytes, MADV_DONTDUMP);
     madvise(p, bytes, MADV_WIPEONFORK);
     return p;

@@ -84,6 +84,9 @@ uint64_t hki_resource_limit(int resource); /* the soft one of RLIMIT_*; UINT64_M
 void hki_why_text(int error, char out[HKI_WHY]);
 
 /* ---- Plain files */
+/* Formats a short path, as in /proc or /sys. It is valid until the end of the enclosing block. */
+#define HKI_PATH(...) hki_format_path((char[256]){0}, __VA_ARGS__)
+const char *hki_format_path(char out[256], const char *, ...) __attribute__((format(printf, 2, 3)));
 /* One that is there already will do, if it can be written to. */
 int hki_folder_make(const char *path);
 int hki_file_create(const char *path);                   /* to be written, emptied if it is there */
@@ -153,6 +156,7 @@ bool hki_map_again(void *at, void *shared, size_t bytes);
 
 /* ---- Local sockets (abstract names: nothing in the file system) */
 struct sockaddr_un;
+int hki_socket(int family, int type);
 /* Fills the address of that name, and returns its length. */
 uint32_t hki_unix_name(struct sockaddr_un *, const char *name);
 int hki_unix_listen(const char *name, int backlog);
@@ -226,6 +230,7 @@ int hki_write_full(int fd, const void *buf, size_t n, uint64_t deadline_us);
 int hki_poll_fd(int fd, bool write, uint64_t deadline_us);
 int hki_set_nonblocking(int fd); /* for a descriptor that a library has opened */
 void hki_close(int fd); /* nothing if it is negative */
+int hki_close_failed(int fd); /* returns the -errno of the call before it */
 
 /* ---- Readiness of many descriptors */
 int hki_epoll(void);

@@ -33,9 +33,8 @@ enum { STAT_BYTES = 2048, STATE_FIELD = 3, EXIT_CODE_FIELD = 52 }; /* proc_pid_s
  * also parentheses. */
 static const char *read_stat(int pid, char text[STAT_BYTES])
 {
-    char path[32];
-    snprintf(path, sizeof path, "/proc/%d/stat", pid);
-    const ssize_t n = hki_file_read(path, text, STAT_BYTES - 1, &(hki_file_facts){0});
+    const ssize_t n = hki_file_read(HKI_PATH("/proc/%d/stat", pid), text, STAT_BYTES - 1,
+                                    &(hki_file_facts){0});
     text[n > 0 ? n : 0] = 0;
     const char *end = strrchr(text, ')');
     return end && end[1] == ' ' ? end + 2 : "";

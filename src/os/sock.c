@@ -3,10 +3,10 @@
 #include "os/os.h"
 
 #include "os/clock.h"
+#include "os/network.h"
 
 #include <arpa/inet.h>
 #include <errno.h>
-#include <ifaddrs.h>
 #include <linux/sockios.h>
 #include <netdb.h>
 #include <netinet/in.h>
@@ -25,11 +25,18 @@ void hki_close(int fd)
     if (fd >= 0) close(fd);
 }
 
-static int failed(int fd)
+int hki_close_failed(int fd)
 {
     const int e = errno;
     hki_close(fd);
     return -e;
+}
+
+int hki_socket(int family, int type)
+{
+    hki_reserve_stdio();
+    const int fd = socket(family, type | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    return fd < 0 ? -errno : fd;
 }
 
 /* ---- Local */
@@ -47,10 +54,9 @@ int hki_unix_listen(const char *name, int backlog)
 {
     struct sockaddr_un a;
     const socklen_t n = hki_unix_name(&a, name);
-    hki_reserve_stdio();
-    const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return -errno;
-    if (bind(fd, (struct sockaddr *)&a, n) || listen(fd, backlog)) return failed(fd);
+    const int fd = hki_socket(AF_UNIX, SOCK_STREAM);
+    if (fd < 0) return fd;
+    if (bind(fd, (struct sockaddr *)&a, n) || listen(fd, backlog)) return hki_close_failed(fd);
     return fd;
 }
 
@@ -58,11 +64,10 @@ int hki_unix_connect(const char *name)
 {
     struct sockaddr_un a;
     const socklen_t n = hki_unix_name(&a, name);
-    hki_reserve_stdio();
-    const int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return -errno;
+    const int fd = hki_socket(AF_UNIX, SOCK_STREAM);
+    if (fd < 0) return fd;
     if (connect(fd, (struct sockaddr *)&a, n))
-        return failed(fd); /* local: done at once, or EAGAIN when the backlog is full */
+        return hki_close_failed(fd); /* local: done at once, or EAGAIN when the backlog is full */
     return fd;
 }
 
@@ -160,26 +165,19 @@ int hki_recv_fds(int sock, int *fds, size_t count, void *note, size_t n, uint64_
 
 /* ---- TCP */
 
-/* A numeric address with a port; false if it is neither IPv4 nor IPv6. */
-static bool numeric(const char *addr, uint16_t port, struct sockaddr_storage *out, socklen_t *n)
+typedef union ip_address {
+    struct sockaddr any;
+    struct sockaddr_in v4;
+    struct sockaddr_in6 v6;
+} ip_address;
+
+/* Parses a numeric address. Returns its length, or 0 if it is neither IPv4 nor IPv6. */
+static socklen_t numeric(const char *addr, uint16_t port, ip_address *out)
 {
-    memset(out, 0, sizeof *out);
-    struct sockaddr_in *v4 = (struct sockaddr_in *)out;
-    struct sockaddr_in6 *v6 = (struct sockaddr_in6 *)out;
-    if (inet_pton(AF_INET, addr, &v4->sin_addr) == 1) {
-        v4->sin_family = AF_INET;
-        v4->sin_port = htons(port);
-        *n = sizeof *v4;
-        return true;
-    }
-    memset(out, 0, sizeof *out);
-    if (inet_pton(AF_INET6, addr, &v6->sin6_addr) == 1) {
-        v6->sin6_family = AF_INET6;
-        v6->sin6_port = htons(port);
-        *n = sizeof *v6;
-        return true;
-    }
-    return false;
+    out->v4 = (struct sockaddr_in){.sin_family = AF_INET, .sin_port = htons(port)};
+    if (inet_pton(AF_INET, addr, &out->v4.sin_addr) == 1) return sizeof out->v4;
+    out->v6 = (struct sockaddr_in6){.sin6_family = AF_INET6, .sin6_port = htons(port)};
+    return inet_pton(AF_INET6, addr, &out->v6.sin6_addr) == 1 ? sizeof out->v6 : 0;
 }
 
 /* Who connects speaks first. The kernel keeps a connection to itself until it has said something,
@@ -200,24 +198,19 @@ static void size_buffers(int fd)
 
 static int listen_on(const char *addr, uint16_t wanted, int backlog, uint16_t *port)
 {
-    struct sockaddr_storage a;
-    socklen_t n;
-    if (!numeric(addr, wanted, &a, &n)) return -EINVAL;
+    ip_address a;
+    const socklen_t n = numeric(addr, wanted, &a);
+    if (!n) return -EINVAL;
     const int one = 1, no = 0, silent = SILENT_S;
-    hki_reserve_stdio();
-    const int fd = socket(a.ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return -errno;
+    const int fd = hki_socket(a.any.sa_family, SOCK_STREAM);
+    if (fd < 0) return fd;
     setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one);
-    if (a.ss_family == AF_INET6) setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &no, sizeof no);
+    if (a.any.sa_family == AF_INET6) setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &no, sizeof no);
     setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &silent, sizeof silent);
     size_buffers(fd); /* accepted sockets inherit them */
-    struct sockaddr_storage got;
-    socklen_t gn = sizeof got;
-    if (bind(fd, (const struct sockaddr *)&a, n) || listen(fd, backlog) ||
-        getsockname(fd, (struct sockaddr *)&got, &gn))
-        return failed(fd);
-    *port = ntohs(got.ss_family == AF_INET6 ? ((struct sockaddr_in6 *)&got)->sin6_port
-                                            : ((struct sockaddr_in *)&got)->sin_port);
+    if (bind(fd, &a.any, n) || listen(fd, backlog) || getsockname(fd, &a.any, &(socklen_t){n}))
+        return hki_close_failed(fd);
+    *port = ntohs(a.any.sa_family == AF_INET6 ? a.v6.sin6_port : a.v4.sin_port);
     return fd;
 }
 
@@ -262,15 +255,14 @@ int hki_tcp_listen_high(const char *addr, uint16_t *port, int backlog)
 
 int hki_tcp_dial(const char *addr, uint16_t port)
 {
-    struct sockaddr_storage a;
-    socklen_t n;
-    if (!numeric(addr, port, &a, &n)) return -EINVAL;
-    hki_reserve_stdio();
-    const int fd = socket(a.ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (fd < 0) return -errno;
+    ip_address a;
+    const socklen_t n = numeric(addr, port, &a);
+    if (!n) return -EINVAL;
+    const int fd = hki_socket(a.any.sa_family, SOCK_STREAM);
+    if (fd < 0) return fd;
     hki_tcp_tune(fd, 0);
     size_buffers(fd);
-    if (connect(fd, (struct sockaddr *)&a, n) && errno != EINPROGRESS) return failed(fd);
+    if (connect(fd, &a.any, n) && errno != EINPROGRESS) return hki_close_failed(fd);
     return fd;
 }
 
@@ -383,12 +375,7 @@ void hki_tcp_ends(int fd, char here[64], char there[64])
     if (!getpeername(fd, (struct sockaddr *)&a, &n)) unmapped_text((struct sockaddr *)&a, there);
 }
 
-bool hki_address_is_numeric(const char *addr)
-{
-    struct sockaddr_storage a;
-    socklen_t n;
-    return numeric(addr, 0, &a, &n);
-}
+bool hki_address_is_numeric(const char *addr) { return numeric(addr, 0, &(ip_address){0}); }
 
 bool hki_address_is_loopback(const char *addr)
 {
@@ -419,38 +406,17 @@ void hki_address_unpack(const uint8_t in[16], char out[64])
         inet_ntop(AF_INET6, in, out, 64);
 }
 
-/* Also returns true if the system does not list its addresses. */
-static bool is_assigned(const char *addr)
-{
-    struct ifaddrs *list;
-    uint8_t wanted[16], own[16];
-    char text[64];
-    hki_address_pack(addr, wanted);
-    hki_address_unpack(wanted, text);
-    if (!*text || !strcmp(text, "0.0.0.0") || hki_address_is_loopback(text) || getifaddrs(&list))
-        return true;
-    bool found = false;
-    for (const struct ifaddrs *i = list; i && !found; i = i->ifa_next) {
-        if (!i->ifa_addr || !numeric_text(i->ifa_addr, text)) continue;
-        hki_address_pack(text, own);
-        found = !memcmp(own, wanted, sizeof own);
-    }
-    freeifaddrs(list);
-    return found;
-}
-
 /* With ip_nonlocal_bind, any address can be bound. */
 bool hki_address_is_local(const char *addr)
 {
-    struct sockaddr_storage a;
-    socklen_t n;
-    if (!numeric(addr, 0, &a, &n)) return false;
-    hki_reserve_stdio();
-    const int fd = socket(a.ss_family, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    ip_address a;
+    const socklen_t n = numeric(addr, 0, &a);
+    if (!n) return false;
+    const int fd = hki_socket(a.any.sa_family, SOCK_STREAM);
     if (fd < 0) return false;
-    const bool ok = !bind(fd, (struct sockaddr *)&a, n);
+    const bool ok = !bind(fd, &a.any, n);
     close(fd);
-    return ok && is_assigned(addr);
+    return ok && hki_address_is_assigned(addr);
 }
 
 /* ---- Streams */

@@ -7,8 +7,6 @@
 #include <errno.h>
 #include <linux/tcp.h>
 #include <netinet/in.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <sys/socket.h>
 
 static struct tcp_info info_of(int fd)
@@ -72,13 +70,8 @@ uint64_t hki_tcp_window_rate(int fd)
 /* Returns the last of the three numbers in tcp_rmem or tcp_wmem (tcp(7)). */
 static size_t autotuning_limit(const char *path)
 {
-    char line[96], *rest = line;
     size_t bytes = 0;
-    FILE *file = fopen(path, "re");
-    if (file && fgets(line, sizeof line, file))
-        for (int i = 0; i < 3; i++)
-            bytes = strtoul(rest, &rest, 10);
-    if (file) fclose(file);
+    hki_file_scan(path, "%*s %*s %19zu", &bytes);
     return bytes ? bytes : (size_t)4 << 20;
 }
 

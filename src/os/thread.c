@@ -28,11 +28,10 @@ uint32_t hki_program_threads(void)
     uint32_t threads = 0;
     if (!folder) return 0;
     for (const struct dirent *entry = readdir(folder); entry; entry = readdir(folder)) {
-        char path[64];
         char name[32] = "";
         if (*entry->d_name == '.') continue;
-        snprintf(path, sizeof path, "/proc/self/task/%.16s/comm", entry->d_name);
-        hki_file_read(path, name, sizeof name - 1, &(hki_file_facts){0});
+        hki_file_read(HKI_PATH("/proc/self/task/%.16s/comm", entry->d_name), name, sizeof name - 1,
+                      &(hki_file_facts){0});
         threads += strcmp(name, THREAD_NAME "\n") != 0;
     }
     closedir(folder);

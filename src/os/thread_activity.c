@@ -11,10 +11,9 @@ static const char for_socket[] = "waiting for a socket or pipe";
 
 static const char *on_descriptor(unsigned long fd, const char *if_file)
 {
-    char path[40], target[16] = "";
-    snprintf(path, sizeof path, "/proc/self/fd/%lu",
-             fd); /* fstat could block as that thread does */
-    (void)!readlink(path, target, sizeof target - 1);
+    char target[16] = "";
+    /* fstat could block as that thread does */
+    (void)!readlink(HKI_PATH("/proc/self/fd/%lu", fd), target, sizeof target - 1);
     if (strstr(target, "/dev/pts/") || strstr(target, "/dev/tty"))
         return "waiting for the terminal";
     return *target == '/' ? if_file : for_socket;
@@ -22,11 +21,10 @@ static const char *on_descriptor(unsigned long fd, const char *if_file)
 
 const char *hki_thread_activity(int thread_id)
 {
-    char path[64];
     long call = 0;
     unsigned long first = 0;
-    snprintf(path, sizeof path, "/proc/self/task/%d/syscall", thread_id);
-    const int fields = hki_file_scan(path, "%ld %lx", &call, &first);
+    const int fields = hki_file_scan(HKI_PATH("/proc/self/task/%d/syscall", thread_id), "%ld %lx",
+                                     &call, &first);
     if (fields < 1) return fields ? "" : "computing"; /* the file says "running" */
     switch (call) {
 #ifdef SYS_poll

@@ -15,17 +15,15 @@
 
 static uint32_t read_number(uint32_t cpu, const char *file)
 {
-    char path[128];
     int number;
-    snprintf(path, sizeof path, CPUS "/cpu%u/%s", cpu, file);
-    return hki_file_scan(path, "%9d", &number) == 1 && number >= 0 ? (uint32_t)number : UNKNOWN;
+    return hki_file_scan(HKI_PATH(CPUS "/cpu%u/%s", cpu, file), "%9d", &number) == 1 && number >= 0
+               ? (uint32_t)number
+               : UNKNOWN;
 }
 
 static uint32_t read_cache_number(uint32_t cpu, uint32_t index, const char *name)
 {
-    char file[64];
-    snprintf(file, sizeof file, "cache/index%u/%s", index, name);
-    return read_number(cpu, file);
+    return read_number(cpu, HKI_PATH("cache/index%u/%s", index, name));
 }
 
 /* Returns the index of the cache of level 2 or 3, or UNKNOWN. It equals the level if exactly one
@@ -47,7 +45,7 @@ static uint32_t last_cache_index(uint32_t cpu)
 static bool read_cache_cpus(hki_cpu_set *set, uint32_t cpu, uint32_t index)
 {
     return index != UNKNOWN &&
-           hki_cpu_set_read(set, CPUS "/cpu%u/cache/index%u/shared_cpu_list", cpu, index);
+           hki_cpu_set_read(set, HKI_PATH(CPUS "/cpu%u/cache/index%u/shared_cpu_list", cpu, index));
 }
 
 static uint32_t l3_of(uint32_t cpu, hki_cpu_set *sharing)
@@ -58,11 +56,9 @@ static uint32_t l3_of(uint32_t cpu, hki_cpu_set *sharing)
 
 static uint32_t node_of(uint32_t cpu)
 {
-    char pattern[64];
     glob_t found = {0};
     uint32_t node = UNKNOWN;
-    snprintf(pattern, sizeof pattern, CPUS "/cpu%u/node[0-9]*", cpu);
-    if (!glob(pattern, 0, NULL, &found))
+    if (!glob(HKI_PATH(CPUS "/cpu%u/node[0-9]*", cpu), 0, NULL, &found))
         node = (uint32_t)strtoul(strrchr(found.gl_pathv[0], '/') + strlen("/node"), NULL, 10);
     globfree(&found);
     return node;
@@ -115,7 +111,7 @@ void hki_topology_locate(uint32_t *node, uint32_t *l3)
     const uint32_t cpu = hki_cpu_set_first(&allowed), n = hki_cpu_set_count(&allowed);
     const uint32_t its_l3 = l3_of(cpu, &group), its_node = node_of(cpu);
     if (its_l3 != UNKNOWN && hki_cpu_set_common(&allowed, &group) == n) *l3 = its_l3;
-    hki_cpu_set_read(&group, HKI_NUMA_FOLDER "/node%u/cpulist", its_node);
+    hki_cpu_set_read(&group, HKI_PATH(HKI_NUMA_FOLDER "/node%u/cpulist", its_node));
     if (hki_cpu_set_common(&allowed, &group) == n) *node = its_node;
 }
 
