@@ -17,6 +17,26 @@ static void tell(hki_stats *s, const hk_tool_event *e)
     if (s->trace) hki_trace_put(s->trace, e);
 }
 
+static hk_tool_event event_of(uint32_t kind, uint32_t thread, uint64_t begin_ns, uint64_t end_ns)
+{
+    return (hk_tool_event){.kind = kind,
+                           .thread = thread,
+                           .begin_ns = begin_ns,
+                           .started_ns = begin_ns,
+                           .end_ns = end_ns};
+}
+
+/* Traces a value at one moment. The lock is held. */
+static void tell_value(hki_stats *s, uint32_t kind, const char *name, uint64_t seq, uint64_t value,
+                       uint64_t now_ns)
+{
+    hk_tool_event e = event_of(kind, 0, now_ns, now_ns);
+    e.seq = seq;
+    e.bytes = value;
+    snprintf(e.name, sizeof e.name, "%s", name);
+    tell(s, &e);
+}
+
 hki_stats *hki_stats_new(bool table, const char *folder, const hk_tool_trace *head)
 {
     hki_stats *s = hki_alloc(sizeof *s);
@@ -66,11 +86,9 @@ void hki_stats_operation(hki_stats *s, const hk_tool_event *e, bool timed, uint6
 
 void hki_stats_counter(hki_stats *s, const char *name, uint64_t value)
 {
-    hk_tool_event e = {.kind = HK_EVENT_COUNTER, .bytes = value};
-    e.begin_ns = e.started_ns = e.end_ns = hki_now_ns();
-    snprintf(e.name, sizeof e.name, "%s", name);
+    const uint64_t now = hki_now_ns();
     hki_lock_take(&s->lock);
-    tell(s, &e);
+    tell_value(s, HK_EVENT_COUNTER, name, 0, value, now);
     hki_lock_give(&s->lock);
 }
 
@@ -85,12 +103,9 @@ uint64_t hki_stats_entered(hki_stats *s)
 void hki_stats_left(hki_stats *s, uint64_t since_ns, const char *what, uint64_t seq, bool blocks)
 {
     const uint64_t now = hki_now_ns();
-    hk_tool_event e = {.kind = blocks ? HK_EVENT_CALL : HK_EVENT_ISSUE,
-                       .thread = hki_thread_id(),
-                       .begin_ns = since_ns,
-                       .started_ns = since_ns,
-                       .end_ns = now,
-                       .seq = seq};
+    hk_tool_event e = event_of(blocks ? HK_EVENT_CALL : HK_EVENT_ISSUE, hki_thread_id(), since_ns,
+                               now);
+    e.seq = seq;
     inside = NULL;
     if (s->trace) snprintf(e.name, sizeof e.name, "%s", what);
     hki_lock_take(&s->lock);
@@ -111,11 +126,7 @@ void hki_stats_wait_end(hki_stats_wait w)
     hki_stats *s = inside;
     if (!s || !w.since_ns) return;
     const uint64_t now = hki_now_ns(), cpu = hki_thread_cpu_ns() - w.cpu_ns;
-    const hk_tool_event e = {.kind = HK_EVENT_WAIT,
-                             .thread = hki_thread_id(),
-                             .begin_ns = w.since_ns,
-                             .started_ns = w.since_ns,
-                             .end_ns = now};
+    const hk_tool_event e = event_of(HK_EVENT_WAIT, hki_thread_id(), w.since_ns, now);
     hki_lock_take(&s->lock);
     s->waited_ns += now - w.since_ns;
     s->wait_cpu_ns += cpu;
@@ -151,11 +162,7 @@ bool hki_stats_span_begin(hki_stats *s, const char *name)
 /* The lock is held. */
 static void end_span(hki_stats *s, hki_open_span *o, uint64_t now_ns)
 {
-    hk_tool_event e = {.kind = HK_EVENT_SPAN,
-                       .thread = o->thread,
-                       .begin_ns = o->since_ns,
-                       .started_ns = o->since_ns,
-                       .end_ns = now_ns};
+    hk_tool_event e = event_of(HK_EVENT_SPAN, o->thread, o->since_ns, now_ns);
     const uint32_t thread = o->thread, at = (uint32_t)(o - s->spans);
     HKI_ASSERT(at < s->open);
     memcpy(e.name, o->name, sizeof o->name);
@@ -198,25 +205,6 @@ void hki_stats_read(hki_stats *s, hk_stats_t *out)
     hki_lock_give(&s->lock);
 }
 
-static void tell_links(hki_stats *s, const hk_stats_t *links, uint64_t now_ns)
-{
-    for (unsigned i = 0; i < HKI_COUNT(links->links); i++) {
-        const hk_link_stats *link = &links->links[i];
-        hk_tool_event e = {.kind = HK_EVENT_SENT,
-                           .begin_ns = now_ns,
-                           .started_ns = now_ns,
-                           .end_ns = now_ns,
-                           .seq = link->messages_sent,
-                           .bytes = link->bytes_sent};
-        if (!e.seq) continue;
-        snprintf(e.name, sizeof e.name, "%s", link->transport);
-        tell(s, &e);
-    }
-    hk_tool_event saved = {.kind = HK_EVENT_COUNTER, .name = HK_COUNTER_SAVED_BYTES};
-    saved.begin_ns = saved.started_ns = saved.end_ns = now_ns;
-    if ((saved.bytes = links->saved_bytes)) tell(s, &saved);
-}
-
 void hki_stats_end(hki_stats *s, const hk_stats_t *links)
 {
     const uint64_t now = hki_now_ns();
@@ -224,7 +212,11 @@ void hki_stats_end(hki_stats *s, const hk_stats_t *links)
     while (s->open)
         end_span(s, &s->spans[s->open - 1], now);
     if (s->trace) {
-        tell_links(s, links, now);
+        for (const hk_link_stats *l = links->links; l < links->links + HKI_COUNT(links->links); l++)
+            if (l->messages_sent)
+                tell_value(s, HK_EVENT_SENT, l->transport, l->messages_sent, l->bytes_sent, now);
+        if (links->saved_bytes)
+            tell_value(s, HK_EVENT_COUNTER, HK_COUNTER_SAVED_BYTES, 0, links->saved_bytes, now);
         s->trace->dropped += s->no_room;
         s->no_room = 0;
         hki_trace_end(s->trace, now);

@@ -2,7 +2,7 @@
  *
  * Writes a trace file (diag/trace_form.h). Events are kept in a buffer of fixed size, and written
  * when it is full or is flushed. Events that cannot be written, or exceed the budget
- * (diag/trace_budget.h), are counted, and the first error is kept. It has no lock: only one thread
+ * (HOCKET_TRACE_BYTES), are counted, and the first error is kept. It has no lock: only one thread
  * may use it at a time. */
 #ifndef HKI_TRACE_H
 #define HKI_TRACE_H

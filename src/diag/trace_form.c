@@ -134,12 +134,6 @@ static bool parse(const uint8_t i[HKI_TRACE_EVENT], hk_tool_event *e)
                               e->op < HKI_OPS && e->dtype < HK_DTYPES);
 }
 
-static bool refuse(char error[HK_TOOL_TEXT], size_t event, const char *what)
-{
-    snprintf(error, HK_TOOL_TEXT, "event %zu %s", event, what);
-    return false;
-}
-
 bool hki_trace_read(const uint8_t *bytes, size_t len, bool partial, hk_tool_trace *t,
                     char error[HK_TOOL_TEXT])
 {
@@ -150,13 +144,15 @@ bool hki_trace_read(const uint8_t *bytes, size_t len, bool partial, hk_tool_trac
     for (size_t i = 0; i < slots; i++) {
         hk_tool_event e;
         if (!parse(bytes + HKI_TRACE_HEAD + i * HKI_TRACE_EVENT, &e))
-            return partial || refuse(error, i, "is damaged");
+            return partial || hki_reject(error, HK_TOOL_TEXT, "event %zu is damaged", i);
         if (e.kind != END) {
             t->events++;
             continue;
         }
         const bool right = e.seq == i && e.begin_ns == t->from_ns && i + 1 == slots && !over;
-        if (!right) return partial || refuse(error, i, "is an end in the wrong place");
+        if (!right)
+            return partial ||
+                   hki_reject(error, HK_TOOL_TEXT, "event %zu is an end in the wrong place", i);
         t->to_ns = e.end_ns;
         t->dropped = e.bytes;
         t->link_mb_per_s = e.thread;
