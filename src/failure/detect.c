@@ -5,7 +5,6 @@
 
 #include "diag/call_sites.h"
 #include "diag/path_verdict.h"
-#include "failure/hold.h"
 #include "os/os.h"
 
 #include <stdio.h>

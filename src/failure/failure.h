@@ -88,6 +88,14 @@ void hki_append_group(const hki_routes *, char text[HKI_TEXT]);
 void hki_failure_warn(const hki_routes *, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
+/* ---- hold.c: explains that one call of a rank holds back another. Without that, a deadlock would
+ * show only calls that all have their counterparts. */
+
+/* Returns the oldest hold that may block the program or its peers, for the flight record. */
+hk_flight_hold hki_hold_record(const hki_tasks *);
+/* Appends sentences about that hold, if there is one, to a text that lacks its last period. */
+void hki_hold_append(const hki_tasks *, char *text, size_t capacity);
+
 /* ---- heartbeat.c */
 /* Warns of needed peers that are silent. Returns one beyond the heartbeat timeout, or UINT32_MAX.
  * `undrained`: a rank that has yet to take data of finished operations, or UINT32_MAX. */

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Finds and words the calls that hold back others of their rank. */
-#include "failure/hold.h"
+#include "failure/failure.h"
 
 #define SCANNED_TASKS 1024 /* from the oldest */
 #define CALL_TEXT 112

@@ -2,7 +2,6 @@
  * Breaks a communicator on all its ranks. The rank that finds a cause first publishes a failure
  * report, and the others accept the report that they read. */
 #include "failure/failure.h"
-#include "failure/hold.h"
 
 #include "base/escape.h"
 #include "diag/log.h"

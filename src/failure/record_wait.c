@@ -3,7 +3,6 @@
 #include "failure/failure.h"
 
 #include "diag/history.h"
-#include "failure/hold.h"
 
 #define WAIT_US 20000     /* a shorter wait is not recorded, and a longer one at most this often */
 #define AWAITED_US 250000 /* a program that polls, or waits in slices, comes back within this */

@@ -309,47 +309,24 @@ bool hki_failure_reason(const hki_failure_report *n, char out[HKI_REASON])
 static void loss_text(const hki_failure_detail *c, const char *who, const hki_routes *routes,
                       hki_writer *out)
 {
+    static const char *const fates[] = {
+        [HKI_DIED] = "died",
+        [HKI_EXITED] = "has exited",
+        [HKI_REFUSES] = "died, or a firewall refuses connections to it",
+        [HKI_DISCONNECTED] = "broke, but its process lives",
+        [HKI_STOPPED] = "is stopped (by a signal or a debugger: HOCKET_HEARTBEAT_TIMEOUT=off "
+                        "waits for it)",
+        [HKI_UNREACHABLE] = "is not reachable"};
+    const uint8_t presence = c->lost.presence;
     char from[200];
-    if (c->lost.end > 0) {
-        hki_append(out, "%s was killed by signal %d", who, c->lost.end);
-        return;
-    }
-    if (c->lost.end < 0) {
-        hki_append(out, "%s exited with code %d", who, -1 - c->lost.end);
-        return;
-    }
-    switch (c->lost.presence) {
-    case HKI_DIED:
-        hki_append(out, "%s died", who);
-        break;
-    case HKI_EXITED:
-        hki_append(out, "%s has exited", who);
-        break;
-    case HKI_REFUSES:
-        hki_append(out, "%s died, or a firewall refuses connections to it", who);
-        break;
-    case HKI_DISCONNECTED:
-        hki_append(out, "the connection to %s broke, but its process lives", who);
-        break;
-    case HKI_STOPPED:
-        hki_append(
-            out,
-            "%s is stopped (by a signal or a debugger: HOCKET_HEARTBEAT_TIMEOUT=off waits for "
-            "it)",
-            who);
-        break;
-    case HKI_UNREACHABLE:
-        if (c->reporter >= routes->shape.ranks) {
-            hki_append(out, "%s is not reachable", who);
-            break;
-        }
-        group_text(c, HKI_SET_WITNESSES, c->reporter, routes, from);
-        hki_append(out, "%s is not reachable from %s", who, from);
-        break;
-    default:
-        hki_append(out, "%s died or its link broke", who);
-        break;
-    }
+    if (c->lost.end > 0) return hki_append(out, "%s was killed by signal %d", who, c->lost.end);
+    if (c->lost.end < 0) return hki_append(out, "%s exited with code %d", who, -1 - c->lost.end);
+    const char *fate = presence < HKI_COUNT(fates) ? fates[presence] : NULL;
+    hki_append(out, "%s%s %s", presence == HKI_DISCONNECTED ? "the connection to " : "", who,
+               fate ? fate : "died or its link broke");
+    if (presence != HKI_UNREACHABLE || c->reporter >= routes->shape.ranks) return;
+    group_text(c, HKI_SET_WITNESSES, c->reporter, routes, from);
+    hki_append(out, " from %s", from);
 }
 
 static void blocked_text(const hki_routes *routes, uint32_t from, uint32_t to, const char *why,
@@ -430,82 +407,65 @@ void hki_hold_text(hki_writer *out, hk_flight_hold_reason reason, uint32_t rank,
                    "took the message that %s waits for, because it was posted earlier. Give the "
                    "two different tags",
                    later);
-    else if (reason == HK_FLIGHT_SAME_CHANNEL)
-        hki_append(out,
-                   "holds back %s, because they use the same channel. If the first must stay "
-                   "pending, give it a group of its own",
-                   later);
     else
-        hki_append(out,
-                   "holds back %s, because they use the same memory. If they are independent, give "
-                   "one of them a copy",
-                   later);
+        hki_append(out, "holds back %s, because they use the same %s", later,
+                   reason == HK_FLIGHT_SAME_CHANNEL
+                       ? "channel. If the first must stay pending, give it a group of its own"
+                       : "memory. If they are independent, give one of them a copy");
 }
 
-static const char send_advice[] = "A send waits for a receive with its tag, unless it is within "
-                                  "HOCKET_EAGER_LIMIT and the receiver has room";
+static void timeout_text(const hki_failure_detail *c, uint32_t culprit, const char *who,
+                         const char *what, const char *reporter, hki_writer *out)
+{
+    const bool is_own = culprit == c->reporter;
+    char late[112], hold[sizeof c->cause];
+    hki_late_text(c, late, sizeof late);
+    hki_get_text((const uint8_t *)c->cause, hold, sizeof hold);
+    hki_append(out, "time limit passed: %s: ", c->late.wait_reason ? who : reporter);
+    if (!c->late.wait_reason && !c->seq)
+        return hki_append(out, "hk_comm_destroy has waited in vain for %s%s%s", who, late, hold);
+    hki_append(out, "%s has waited %.1f s ", what, c->waited_ms / 1e3);
+    if (c->late.wait_reason)
+        hki_append(out, "for %s. Look for a kernel that hangs",
+                   hki_wait_reason_text(c->late.wait_reason));
+    else if ((c->mine.op == HKI_SEND || c->mine.op == HKI_RECV) &&
+             !HK_FLIGHT_IS_HANDSHAKE(c->mine.tag))
+        hki_append(out, "for %s%s. %s", c->mine.root == HK_ANY_SOURCE && is_own ? "a message" : who,
+                   late,
+                   c->mine.op == HKI_RECV ? "A receive needs a send with its tag"
+                                          : "A send waits for a receive with its tag, unless it is "
+                                            "within HOCKET_EAGER_LIMIT and the receiver has room");
+    else if (*hold && is_own && !c->steps)
+        hki_append(out, "to start");
+    else
+        hki_append(out, "for %s%s, %u of %u steps done", who, late, c->step, c->steps);
+    hki_append(out, "%s", hold);
+}
 
 void hki_failure_text(const hki_failure_report *n, const hki_routes *routes, char out[HKI_TEXT])
 {
     const hki_failure_detail c = hki_failure_detail_of(n);
     hki_writer text = {out, HKI_TEXT, 0};
-    char who[160], what[112] = "no operation", reporter[32], late[112], reason[HKI_REASON];
-    char hold[sizeof c.cause];
+    char who[160], what[112] = "no operation", reporter[32], reason[HKI_REASON];
     hki_rank_text(routes, n->culprit, who, sizeof who);
     if (c.seq) job_call_text(routes, &c.mine, c.seq, what, sizeof what);
     snprintf(reporter, sizeof reporter, "rank %u", hki_routes_job_rank(routes, c.reporter));
-    switch (n->status) {
-    case HK_TIMEOUT:
-        hki_late_text(&c, late, sizeof late);
-        hki_get_text((const uint8_t *)c.cause, hold, sizeof hold);
-        if (c.late.wait_reason)
-            snprintf(out, HKI_TEXT,
-                     "time limit passed: %s: %s has waited %.1f s for %s. Look for a kernel that "
-                     "hangs",
-                     who, what, c.waited_ms / 1e3, hki_wait_reason_text(c.late.wait_reason));
-        else if (c.seq && (c.mine.op == HKI_SEND || c.mine.op == HKI_RECV) &&
-                 !HK_FLIGHT_IS_HANDSHAKE(c.mine.tag))
-            snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s for %s%s. %s",
-                     reporter, what, c.waited_ms / 1e3,
-                     c.mine.root == HK_ANY_SOURCE && n->culprit == c.reporter ? "a message" : who,
-                     late,
-                     c.mine.op == HKI_SEND ? send_advice : "A receive needs a send with its tag");
-        else if (c.seq && *hold && n->culprit == c.reporter && !c.steps)
-            snprintf(out, HKI_TEXT, "time limit passed: %s: %s has waited %.1f s to start",
-                     reporter, what, c.waited_ms / 1e3);
-        else if (c.seq)
-            snprintf(out, HKI_TEXT,
-                     "time limit passed: %s: %s has waited %.1f s for %s%s, %u of %u steps done",
-                     reporter, what, c.waited_ms / 1e3, who, late, c.step, c.steps);
-        else
-            snprintf(out, HKI_TEXT,
-                     "time limit passed: %s: hk_comm_destroy has waited in vain for %s%s", reporter,
-                     who, late);
-        hki_append(&(hki_writer){out, HKI_TEXT, strlen(out)}, "%s", hold);
-        break;
-    case HK_MISMATCH:
-        if (!c.their_seq && c.sent != c.expected)
-            counts_text(&c, n->culprit, routes, &text);
-        else
-            mismatch_text(&c, n->culprit, routes, &text);
-        break;
-    case HK_PEER_LOST:
-        if (hki_failure_reason(n, reason))
-            snprintf(out, HKI_TEXT, "%s %s", who, reason);
-        else
-            lost_text(&c, n->culprit, who, what, routes, &text);
-        break;
-    case HK_PEER_LEFT:
+    if (n->status == HK_TIMEOUT)
+        timeout_text(&c, n->culprit, who, what, reporter, &text);
+    else if (n->status == HK_MISMATCH && !c.their_seq && c.sent != c.expected)
+        counts_text(&c, n->culprit, routes, &text);
+    else if (n->status == HK_MISMATCH)
+        mismatch_text(&c, n->culprit, routes, &text);
+    else if (hki_failure_reason(n, reason))
+        hki_append(&text, "%s %s", who, reason);
+    else if (n->status == HK_PEER_LOST)
+        lost_text(&c, n->culprit, who, what, routes, &text);
+    else if (n->status == HK_PEER_LEFT)
         left_text(&c, n->culprit, routes, &text);
-        break;
-    case HK_ABORTED:
-        snprintf(out, HKI_TEXT, "aborted by %s", who);
-        break;
-    case HK_CORRUPT:
-        snprintf(out, HKI_TEXT, "%s sent invalid data; noticed by %s", who, reporter);
-        break;
-    default:
-        snprintf(out, HKI_TEXT, "%s: %s", hk_status_name((hk_status)n->status), who);
-        break;
-    }
+    else if (n->status == HK_ABORTED)
+        hki_append(&text, "aborted by %s", who);
+    else if (n->status == HK_CORRUPT)
+        hki_append(&text, "%s sent invalid data; noticed by %s", who, reporter);
+    else
+        hki_append(&text, "%s: %s", hk_status_name((hk_status)n->status), who);
 }
