@@ -50,24 +50,14 @@ const hki_status_info *hki_status_table(size_t *n)
     return table;
 }
 
-static const hki_status_info *find(hk_status s)
+static hki_status_info find(hk_status s)
 {
     for (size_t i = 0; i < HKI_COUNT(table); i++)
-        if (table[i].status == s) return &table[i];
-    return NULL;
+        if (table[i].status == s) return table[i];
+    return (hki_status_info){.name = "HK_?", .meaning = "unknown status"};
 }
 
-HK_API const char *hk_status_name(hk_status s)
-{
-    const hki_status_info *i = find(s);
-    return i ? i->name : "HK_?";
-}
-
-HK_API const char *hk_status_string(hk_status s)
-{
-    const hki_status_info *i = find(s);
-    return i ? i->meaning : "unknown status";
-}
-
+HK_API const char *hk_status_name(hk_status s) { return find(s).name; }
+HK_API const char *hk_status_string(hk_status s) { return find(s).meaning; }
 HK_API int hk_breaks(hk_status s) { return s <= HK_TIMEOUT; }
 HK_API int hk_version(void) { return HK_VERSION; }

@@ -59,17 +59,13 @@ static void announce_exit(uint8_t code)
     hki_engine_put(e);
 }
 
-void hki_engine_announce_exit(void)
-{
-    announce_exit(0);
-    hki_flight_files_exit(0);
-}
-
 static void at_exit(void *unused, int status)
 {
     announce_exit((uint8_t)status);
     hki_flight_files_exit((uint8_t)status);
 }
+
+void hki_engine_announce_exit(void) { at_exit(NULL, 0); }
 
 static void watch_process(void)
 {
@@ -147,6 +143,7 @@ static bool refused(const char *what, int error, char text[160])
 /* Opens what the engine waits with: all but its bell, which threads of this process may know. */
 static bool watch_bell(hki_engine *e, char error[160])
 {
+    if (e->bell < 0) return refused("open a local socket", e->bell, error);
     if (e->epoll < 0) return refused("create an epoll set", e->epoll, error);
     const int r = hki_epoll_add(e->epoll, e->bell, true, false, 0);
     return !r || refused("watch a local socket", r, error);
@@ -154,17 +151,13 @@ static bool watch_bell(hki_engine *e, char error[160])
 
 /* The segment can be shared if the kernel gives memory files; otherwise it is private and every
  * peer is reached as if it were on another host. */
-static bool open_process_engine(hki_engine *e, hk_status *status, char error[160])
+static hk_status open_process_engine(hki_engine *e, char error[160])
 {
     e->segment = hki_alloc(sizeof *e->segment);
-    if (!e->segment) {
-        *status = hki_no_memory(error);
-        return false;
-    }
+    if (!e->segment) return hki_no_memory(error);
     e->segment->fd = -1;
     e->bell = hki_bell_open(e->bell_name);
-    if (e->bell < 0) return refused("open a local socket", e->bell, error);
-    if (!watch_bell(e, error)) return false;
+    if (!watch_bell(e, error)) return HK_SYSTEM;
     size_t bytes = hki_segment_limit(NULL);
     int r = hki_segment_open(e->segment, bytes, true);
     if (r < 0) {
@@ -172,40 +165,33 @@ static bool open_process_engine(hki_engine *e, hk_status *status, char error[160
                 strerror(-r));
         r = hki_segment_open(e->segment, hki_min(bytes, (size_t)1 << 30), false);
     }
-    if (r < 0)
-        return hki_reject(error, 160,
-                          "no memory for a segment of %zu KiB: check `ulimit -v` and `ulimit -f`",
-                          bytes >> 10);
-    if (!hki_recorder_open(&e->recorder, e->segment->token)) {
-        *status = hki_no_memory(error);
-        return false;
+    if (r < 0) {
+        snprintf(error, 160,
+                 "no memory for a segment of %zu KiB: check `ulimit -v` and `ulimit -f`",
+                 bytes >> 10);
+        return HK_SYSTEM;
     }
-    if (e->segment->fd < 0) return true;
+    if (!hki_recorder_open(&e->recorder, e->segment->token)) return hki_no_memory(error);
+    if (e->segment->fd < 0) return HK_OK;
     char name[64];
     snprintf(name, sizeof name, "hocket-fd-%016llx", (unsigned long long)e->segment->token);
     e->fd_listener = hki_unix_listen(name, 256);
-    return true;
+    return HK_OK;
 }
 
 hki_engine *hki_engine_get(hk_status *status, char error[160])
 {
-    *status = HK_SYSTEM;
+    *status = HK_OK;
     pthread_once(&once, watch_process);
     pthread_mutex_lock(&hki_process.lock);
-    if (!hki_process.engine) {
-        hki_engine *e = engine_new();
-        if (!e)
-            *status = hki_no_memory(error);
-        else if (open_process_engine(e, status, error))
-            hki_process.engine = e;
-        else
-            engine_free(e);
-    }
-    if (hki_process.engine) {
-        hki_process.engine->users++;
-        *status = HK_OK;
-    }
     hki_engine *e = hki_process.engine;
+    if (!e) {
+        e = engine_new();
+        *status = e ? open_process_engine(e, error) : hki_no_memory(error);
+        if (e && *status) engine_free(e);
+        hki_process.engine = e = *status ? NULL : e;
+    }
+    if (e) e->users++;
     pthread_mutex_unlock(&hki_process.lock);
     return e;
 }

@@ -5,7 +5,8 @@
 #include "base/wire.h"
 #include "os/os.h"
 
-/* HKDF: two or three keys from a chain and what was learned since (RFC 5869, without info). */
+/* HKDF: two or three keys from a chain and what was learned since (RFC 5869, without info).
+ * The first may replace the chain. */
 static void derive(const uint8_t chain[HKI_KEY], const uint8_t *input, size_t n,
                    uint8_t *const out[3])
 {
@@ -35,11 +36,8 @@ static void mix_hash(hki_noise *s, const uint8_t *bytes, size_t n)
 /* MixKey */
 static void mix_chain(hki_noise *s, const uint8_t input[HKI_KEY])
 {
-    uint8_t chain[HKI_KEY];
-    derive(s->chain, input, HKI_KEY, (uint8_t *[3]){chain, s->key});
-    memcpy(s->chain, chain, HKI_KEY);
+    derive(s->chain, input, HKI_KEY, (uint8_t *[3]){s->chain, s->key});
     s->nonce = 0;
-    explicit_bzero(chain, sizeof chain);
 }
 
 void hki_noise_count(uint64_t n, uint8_t nonce[HKI_NONCE])
@@ -82,12 +80,10 @@ void hki_noise_begin(hki_noise *s, const uint8_t *prologue, size_t n)
 /* MixKeyAndHash */
 void hki_noise_mix_key(hki_noise *s, const uint8_t key[HKI_KEY])
 {
-    uint8_t chain[HKI_KEY], hash[HKI_KEY];
-    derive(s->chain, key, HKI_KEY, (uint8_t *[3]){chain, hash, s->key});
-    memcpy(s->chain, chain, HKI_KEY);
+    uint8_t hash[HKI_KEY];
+    derive(s->chain, key, HKI_KEY, (uint8_t *[3]){s->chain, hash, s->key});
     mix_hash(s, hash, HKI_KEY);
     s->nonce = 0;
-    explicit_bzero(chain, sizeof chain);
     explicit_bzero(hash, sizeof hash);
 }
 
