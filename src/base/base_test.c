@@ -93,8 +93,7 @@ static void types_and_reductions_have_no_number_in_common(void **state)
 {
     for (unsigned t = 0; t < HK_DTYPES; t++) {
         assert_true(hk_dtype_size((hk_dtype)t) > 0);
-        /* 0 to 7 are the reductions of release 0.1. */
-        assert_int_equal(hki_redop_number((hk_redop)(uintptr_t)t), t < 8 ? t : HK_REDOPS);
+        assert_int_equal(hki_redop_number((hk_redop)(uintptr_t)t), HK_REDOPS);
     }
     for (unsigned r = 0; r < HK_REDOPS; r++) {
         assert_int_equal(hki_redop_number(HK_REDOP(r)), r);
