@@ -40,36 +40,34 @@ static bool measure_rounds(hki_graph *g)
     return true;
 }
 
-/* What each host sends to others. */
-static bool measure_remote(hki_graph *g)
+/* What each rank sends, and each host to others. */
+static bool measure_traffic(hki_graph *g)
 {
     const hki_call *c = &g->plans[0]->call;
-    uint64_t *sent = hki_graph_alloc(g, g->ranks * sizeof *sent);
-    if (!sent) return false;
-    for (uint32_t m = 0; m < g->nmsgs; m++) {
-        const uint32_t rank = g->rank_of[g->msgs[m].from], host = host_of(c, rank);
-        const hki_step *s = hki_graph_step(g, g->msgs[m].from);
-        if (s->kind == HKI_STEP_POST || host == host_of(c, g->msgs[m].dst)) continue;
-        sent[host] += hki_slice_elems(g->plans[rank], s->slice);
-        g->report->remote = hki_max(g->report->remote, sent[host]);
-    }
-    return true;
-}
-
-static void measure_traffic(hki_graph *g)
-{
     hki_check_report *m = g->report;
-    for (uint32_t r = 0; r < g->ranks; r++) {
-        uint64_t messages, elems;
-        hki_plan_sent(g->plans[r], &messages, &elems);
+    uint64_t *of_host = hki_graph_alloc(g, g->ranks * sizeof *of_host);
+    for (uint32_t r = 0; of_host && r < g->ranks; r++) {
+        const hki_plan *p = g->plans[r];
+        const uint32_t host = host_of(c, r);
+        uint64_t of_rank = 0;
+        for (uint32_t i = 0; i < p->nsteps; i++) {
+            const hki_step *s = &p->steps[i];
+            if (s->kind == HKI_STEP_POST || !s->nto) continue;
+            const size_t elems = hki_slice_elems(p, s->slice);
+            of_rank += s->nto * elems;
+            for (uint32_t k = s->to; k < s->to + s->nto; k++)
+                if (host != host_of(c, p->peers[k])) of_host[host] += elems;
+        }
         m->messages = hki_max(m->messages, g->sent_at[g->first[r + 1]] - g->sent_at[g->first[r]]);
-        m->busiest = hki_max(m->busiest, elems);
-        m->total += elems;
+        m->busiest = hki_max(m->busiest, of_rank);
+        m->remote = hki_max(m->remote, of_host[host]);
+        m->total += of_rank;
     }
+    return of_host != NULL;
 }
 
 /* knows[n]: the ranks that must have entered before node n is done. */
-bool hki_check_barrier(hki_graph *g)
+static bool check_barrier(hki_graph *g)
 {
     const uint32_t words = (g->ranks + 63) / 64;
     uint64_t *knows = hki_graph_alloc(g, ((size_t)g->nodes + 1) * words * sizeof *knows),
@@ -114,10 +112,9 @@ static bool check(hki_graph *g, uint32_t slots)
     if (!hki_check_form(g) || !hki_graph_match(g) || !all_are_read(g) || !hki_check_hazards(g) ||
         !hki_graph_order(g, slots) || !hki_check_values(g))
         return false;
-    if (g->plans[0]->call.op == HKI_BARRIER && !hki_check_barrier(g)) return false;
-    measure_traffic(g);
+    if (g->plans[0]->call.op == HKI_BARRIER && !check_barrier(g)) return false;
     hki_graph_walk(g);
-    return measure_rounds(g) && measure_remote(g) && !g->status;
+    return measure_rounds(g) && measure_traffic(g) && !g->status;
 }
 
 hk_status hki_check(hki_plan *const *plans, uint32_t ranks, uint32_t slots,
@@ -128,7 +125,8 @@ hk_status hki_check(hki_plan *const *plans, uint32_t ranks, uint32_t slots,
     hki_graph g = {.plans = plans, .ranks = ranks, .report = report};
     /* As many as the plans count on. A slot more never adds an edge: sends are in order, so waiting
      * for a later reading implies waiting for all before. */
-    check(&g, (uint32_t)hki_min(slots, hki_max(plans[0]->call.slots, 2)));
+    slots = (uint32_t)hki_min(slots, hki_max(plans[0]->call.slots, 2));
+    if (!check(&g, slots) && !g.status) g.status = HK_NO_MEMORY;
     hki_graph_free(&g);
     return g.status;
 }

@@ -191,10 +191,7 @@ static bool hazards_of_rank(hki_graph *g, uint32_t r)
     }
     uint32_t *memory = hki_alloc((2 * (size_t)cells + 2 * (size_t)reads + p->nsteps + 1) *
                                  sizeof *memory);
-    if (!memory) {
-        g->status = HK_NO_MEMORY;
-        return false;
-    }
+    if (!memory) return false;
     history h = {.writer = memory, .readers = memory + cells, .node_step = memory + 2 * cells};
     h.node_next = h.node_step + reads;
     h.ordered = h.node_next + reads;
@@ -207,12 +204,7 @@ static bool hazards_of_rank(hki_graph *g, uint32_t r)
 
 bool hki_check_hazards(hki_graph *g)
 {
-    for (uint32_t r = 0; r < g->ranks; r++) {
-        if (hki_plan_hazards(g->plans[r])) {
-            g->status = HK_NO_MEMORY;
-            return false;
-        }
-        if (!hazards_of_rank(g, r)) return false;
-    }
+    for (uint32_t r = 0; r < g->ranks; r++)
+        if (hki_plan_hazards(g->plans[r]) || !hazards_of_rank(g, r)) return false;
     return true;
 }

@@ -122,9 +122,8 @@ static bool number(hki_graph *g)
     }
     g->seq_first[g->ranks] = sending;
     g->nmsgs = g->sent_at[nodes];
-    g->nreads = g->read_at[nodes];
     g->msgs = NEW(g, g->nmsgs, hki_message);
-    g->reads = NEW(g, g->nreads, uint32_t);
+    g->reads = NEW(g, g->read_at[nodes], uint32_t);
     return !g->status;
 }
 
@@ -144,15 +143,22 @@ static bool same_lengths(const hki_plan *a, hki_slice as, const hki_plan *b, hki
     }
 }
 
+/* The messages from one rank to another. */
+typedef struct lane {
+    uint32_t unread, taken; /* the first unread one + 1; how many were read */
+} lane;
+
 /* Node n reads the next message of the lane from rank s. */
-static bool take(hki_graph *g, uint32_t n, uint32_t s, uint32_t at, const uint32_t *lane_first,
-                 uint32_t *taken, const uint32_t *lane)
+static bool take(hki_graph *g, uint32_t n, uint32_t s, uint32_t at, lane *lanes)
 {
-    const uint32_t d = g->rank_of[n], l = s * g->ranks + d, k = taken[l]++;
-    if (k == lane_first[l + 1] - lane_first[l])
+    const uint32_t d = g->rank_of[n];
+    lane *l = &lanes[s * g->ranks + d];
+    const uint32_t k = l->taken++;
+    if (!l->unread)
         return hki_graph_blame_node(g, HKI_CHECK_MESSAGES, n,
                                     "rank %u sends it %u messages, this would be one more", s, k);
-    const uint32_t m = lane[lane_first[l] + k], from = g->msgs[m].from;
+    const uint32_t m = l->unread - 1, from = g->msgs[m].from;
+    l->unread = g->msgs[m].next;
     const hki_step *sent = hki_graph_step(g, from), *read = hki_graph_step(g, n);
     g->msgs[m].to = n;
     g->reads[at] = m;
@@ -168,112 +174,103 @@ static bool take(hki_graph *g, uint32_t n, uint32_t s, uint32_t at, const uint32
     return true;
 }
 
-static bool take_all(hki_graph *g, const uint32_t *lane_first, uint32_t *taken,
-                     const uint32_t *lane)
+bool hki_graph_match(hki_graph *g)
 {
+    lane *lanes = NEW(g, g->ranks * g->ranks, lane);
+    if (!number(g)) return false;
+    for (uint32_t n = g->nodes; n-- > 0;) {
+        const uint32_t r = g->rank_of[n];
+        const hki_step *s = hki_graph_step(g, n);
+        for (uint32_t k = s->nto; k-- > 0;) {
+            const uint32_t m = g->sent_at[n] + k, dst = g->plans[r]->peers[s->to + k];
+            g->msgs[m] = (hki_message){n, HKI_NOBODY, dst, lanes[r * g->ranks + dst].unread};
+            lanes[r * g->ranks + dst].unread = m + 1;
+        }
+    }
     for (uint32_t n = 0; n < g->nodes; n++) {
         const hki_plan *p = g->plans[g->rank_of[n]];
         const hki_step *s = hki_graph_step(g, n);
         uint32_t at = g->read_at[n];
         if (s->kind == HKI_STEP_RECV || s->kind == HKI_STEP_AWAIT)
-            if (!take(g, n, s->peer, at++, lane_first, taken, lane)) return false;
-        for (uint32_t k = 0; k < s->nsrc; k++)
-            if (p->srcs[s->src + k].buf == HKI_MSG &&
-                !take(g, n, p->srcs[s->src + k].first, at++, lane_first, taken, lane))
+            if (!take(g, n, s->peer, at++, lanes)) return false;
+        for (uint32_t k = s->src; k < s->src + s->nsrc; k++)
+            if (p->srcs[k].buf == HKI_MSG && !take(g, n, p->srcs[k].first, at++, lanes))
                 return false;
     }
     return true;
 }
 
-bool hki_graph_match(hki_graph *g)
-{
-    if (!number(g)) return false;
-    const uint32_t lanes = g->ranks * g->ranks;
-    uint32_t *lane_first = NEW(g, lanes, uint32_t), *taken = NEW(g, lanes, uint32_t),
-             *lane = NEW(g, g->nmsgs, uint32_t);
-    if (g->status) return false;
-    for (uint32_t n = 0, m = 0; n < g->nodes; n++) {
-        const uint32_t r = g->rank_of[n];
-        const hki_step *s = hki_graph_step(g, n);
-        for (uint32_t k = 0; k < s->nto; k++, m++) {
-            g->msgs[m] = (hki_message){.from = n,
-                                       .to = HKI_NOBODY,
-                                       .dst = g->plans[r]->peers[s->to + k]};
-            lane_first[r * g->ranks + g->msgs[m].dst + 1]++;
-        }
-    }
-    for (uint32_t l = 0; l < lanes; l++)
-        lane_first[l + 1] += lane_first[l];
-    for (uint32_t m = 0; m < g->nmsgs; m++) {
-        const uint32_t l = g->rank_of[g->msgs[m].from] * g->ranks + g->msgs[m].dst;
-        lane[lane_first[l] + taken[l]++] = m;
-    }
-    memset(taken, 0, lanes * sizeof *taken);
-    return take_all(g, lane_first, taken, lane);
-}
-
 /* ---- Order */
 
-typedef struct edges {
-    uint32_t (*pair)[2], n, room, *at, *next;
-} edges;
-
-/* Room for all edges that collect() can find. */
-static bool edges_new(hki_graph *g, edges *e)
+bool hki_edges_new(hki_graph *g, hki_edges *e, uint32_t copies, uint32_t more)
 {
-    uint32_t most = g->nodes + 3 * g->nmsgs;
     for (uint32_t r = 0; r < g->ranks; r++)
-        most += g->plans[r]->hazards.npred;
-    e->n = 0;
-    e->room = most;
-    e->pair = hki_graph_alloc(g, (most + 1) * sizeof *e->pair);
-    e->at = NEW(g, g->nodes, uint32_t);
-    e->next = NEW(g, most, uint32_t);
+        more += g->plans[r]->hazards.npred;
+    *e = (hki_edges){.room = copies * more, .nodes = copies * g->nodes};
+    e->pair = hki_graph_alloc(g, (e->room + 1) * sizeof *e->pair);
+    e->at = NEW(g, e->nodes, uint32_t);
+    e->next = NEW(g, e->room, uint32_t);
+    e->waits = NEW(g, e->nodes, uint32_t);
     return !g->status;
 }
 
-static void edge(edges *e, uint32_t from, uint32_t to)
+void hki_edges_add(hki_edges *e, uint32_t from, uint32_t to)
 {
     HKI_ASSERT(e->n < e->room);
     e->pair[e->n][0] = from;
     e->pair[e->n++][1] = to;
 }
 
-/* All that an event-driven run keeps. */
-static void collect(const hki_graph *g, edges *e, uint32_t *last, uint32_t slots)
+void hki_edges_index(hki_edges *e)
 {
+    for (uint32_t k = 0; k < e->n; k++) {
+        e->at[e->pair[k][0]]++;
+        e->waits[e->pair[k][1]]++;
+    }
+    for (uint32_t n = 0; n < e->nodes; n++)
+        e->at[n + 1] += e->at[n];
+    for (uint32_t k = e->n; k-- > 0;)
+        e->next[--e->at[e->pair[k][0]]] = e->pair[k][1];
+}
+
+/* Collects all edges that an event-driven run keeps. Returns false without memory. */
+static bool collect(hki_graph *g, hki_edges *e, uint32_t slots)
+{
+    uint32_t *last = NEW(g, g->ranks, uint32_t);
+    if (!hki_edges_new(g, e, 1, g->nodes + 3 * g->nmsgs)) return false;
     for (uint32_t r = 0; r < g->ranks; r++) {
         const hki_hazards *h = &g->plans[r]->hazards;
         memset(last, 0, g->ranks * sizeof *last);
         for (uint32_t n = g->first[r]; n < g->first[r + 1]; n++) {
             const uint32_t i = n - g->first[r];
             for (uint32_t k = h->at[i]; k < h->at[i + 1]; k++)
-                edge(e, g->first[r] + h->pred[k], n);
+                hki_edges_add(e, g->first[r] + h->pred[k], n);
             for (uint32_t k = g->read_at[n]; k < g->read_at[n + 1]; k++) {
                 const uint32_t from = g->msgs[g->reads[k]].from, s = g->rank_of[from];
-                edge(e, from, n);
-                if (last[s]) edge(e, last[s] - 1, n);
+                hki_edges_add(e, from, n);
+                if (last[s]) hki_edges_add(e, last[s] - 1, n);
                 last[s] = n + 1;
             }
         }
         for (uint32_t q = g->seq_first[r]; q < g->seq_first[r + 1]; q++) {
-            if (q > g->seq_first[r]) edge(e, g->seq[q - 1], g->seq[q]);
+            if (q > g->seq_first[r]) hki_edges_add(e, g->seq[q - 1], g->seq[q]);
             if (q - g->seq_first[r] < slots) continue;
             const uint32_t reused = g->seq[q - slots];
             for (uint32_t m = g->sent_at[reused]; m < g->sent_at[reused + 1]; m++)
-                edge(e, g->msgs[m].to, g->seq[q]);
+                hki_edges_add(e, g->msgs[m].to, g->seq[q]);
         }
     }
+    return true;
 }
 
 /* Names a step in a circle: walking back over steps that wait must come round. A send, if there is
  * one: what it lacks is room. */
-static bool blame_circle(hki_graph *g, const edges *e, const uint32_t *waits, uint32_t slots)
+static bool blame_circle(hki_graph *g, const hki_edges *e, uint32_t slots)
 {
     uint32_t *back = g->order, at = 0;
     for (uint32_t k = 0; k < e->n; k++)
-        if (waits[e->pair[k][0]]) back[e->pair[k][1]] = e->pair[k][0];
-    while (!waits[at])
+        if (e->waits[e->pair[k][0]]) back[e->pair[k][1]] = e->pair[k][0];
+    while (!e->waits[at])
         at++;
     for (uint32_t turn = 0; turn < g->nodes; turn++)
         at = back[at];
@@ -289,37 +286,22 @@ static bool blame_circle(hki_graph *g, const edges *e, const uint32_t *waits, ui
 }
 
 /* Kahn's algorithm: how many nodes come out, in order; the others still wait. */
-static uint32_t sort(const hki_graph *g, edges *e, uint32_t *waits, uint32_t *order)
+static uint32_t sort(hki_edges *e, uint32_t *order)
 {
-    memset(waits, 0, g->nodes * sizeof *waits);
-    memset(e->at, 0, (g->nodes + 1) * sizeof *e->at);
-    for (uint32_t k = 0; k < e->n; k++) {
-        e->at[e->pair[k][0] + 1]++;
-        waits[e->pair[k][1]]++;
-    }
-    for (uint32_t n = 0; n < g->nodes; n++)
-        e->at[n + 1] += e->at[n];
-    for (uint32_t k = 0; k < e->n; k++)
-        e->next[e->at[e->pair[k][0]]++] = e->pair[k][1];
-    for (uint32_t n = g->nodes; n > 0; n--)
-        e->at[n] = e->at[n - 1];
-    e->at[0] = 0;
     uint32_t done = 0;
-    for (uint32_t n = 0; n < g->nodes; n++)
-        if (!waits[n]) order[done++] = n;
+    hki_edges_index(e);
+    for (uint32_t n = 0; n < e->nodes; n++)
+        if (!e->waits[n]) order[done++] = n;
     for (uint32_t q = 0; q < done; q++)
         for (uint32_t k = e->at[order[q]]; k < e->at[order[q] + 1]; k++)
-            if (--waits[e->next[k]] == 0) order[done++] = e->next[k];
+            if (--e->waits[e->next[k]] == 0) order[done++] = e->next[k];
     return done;
 }
 
 bool hki_graph_order(hki_graph *g, uint32_t slots)
 {
-    edges e;
-    uint32_t *waits = NEW(g, g->nodes, uint32_t), *last = NEW(g, g->ranks, uint32_t);
-    if (!edges_new(g, &e)) return false;
-    collect(g, &e, last, slots);
-    return sort(g, &e, waits, g->order) == g->nodes || blame_circle(g, &e, waits, slots);
+    hki_edges e;
+    return collect(g, &e, slots) && (sort(&e, g->order) == g->nodes || blame_circle(g, &e, slots));
 }
 
 /* ---- In list order */
@@ -365,15 +347,13 @@ static uint32_t root_of(uint32_t *unit, uint32_t n)
  * without a circle. */
 static void measure_rendezvous(hki_graph *g)
 {
-    edges e;
-    uint32_t *waits = NEW(g, g->nodes, uint32_t), *last = NEW(g, g->ranks, uint32_t),
-             *unit = NEW(g, g->nodes, uint32_t), *order = NEW(g, g->nodes, uint32_t), kept = 0;
-    if (!edges_new(g, &e)) return;
+    hki_edges e;
+    uint32_t *unit = NEW(g, g->nodes, uint32_t), *order = NEW(g, g->nodes, uint32_t), kept = 0;
+    if (!collect(g, &e, UINT32_MAX)) return;
     for (uint32_t n = 0; n < g->nodes; n++)
         unit[n] = n;
     for (uint32_t m = 0; m < g->nmsgs; m++)
         unit[root_of(unit, g->msgs[m].to)] = root_of(unit, g->msgs[m].from);
-    collect(g, &e, last, UINT32_MAX);
     for (uint32_t k = 0; k < e.n; k++) {
         const uint32_t from = root_of(unit, e.pair[k][0]), to = root_of(unit, e.pair[k][1]);
         const bool message = g->rank_of[e.pair[k][0]] != g->rank_of[e.pair[k][1]];
@@ -383,7 +363,7 @@ static void measure_rendezvous(hki_graph *g)
         e.pair[kept++][1] = to;
     }
     e.n = kept;
-    g->report->by_reference = sort(g, &e, waits, order) == g->nodes;
+    g->report->by_reference = sort(&e, order) == g->nodes;
 }
 
 void hki_graph_walk(hki_graph *g)
@@ -391,7 +371,6 @@ void hki_graph_walk(hki_graph *g)
     uint8_t *done = hki_graph_alloc(g, g->nodes + 1);
     uint32_t *at = NEW(g, g->ranks, uint32_t);
     if (g->status) return;
-    g->report->inline_slots = 0;
     if (walks_through(g, UINT32_MAX, done, at)) {
         g->report->inline_slots = 2;
         while (!walks_through(g, g->report->inline_slots, done, at))

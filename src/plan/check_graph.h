@@ -10,8 +10,9 @@
 #define HKI_NOBODY UINT32_MAX
 
 typedef struct hki_message {
-    uint32_t from, to, dst;
-} hki_message; /* sending and reading node, reading rank */
+    uint32_t from, to, dst; /* sending and reading node, reading rank */
+    uint32_t next;          /* the next message between these ranks + 1, or 0 */
+} hki_message;
 
 /* Nodes are numbered rank by rank, step by step. A message is one (sending step, peer); a node's
  * messages and readings are [sent_at[n], sent_at[n + 1]) of msgs and [read_at[n], read_at[n + 1])
@@ -20,7 +21,7 @@ typedef struct hki_graph {
     hki_plan *const *plans;
     hki_check_report *report;
     hk_status status; /* the first failure, then sticky */
-    uint32_t ranks, nodes, nmsgs, nreads;
+    uint32_t ranks, nodes, nmsgs;
     uint32_t *first;   /* per rank: its first node; ranks + 1 entries */
     uint32_t *rank_of; /* per node */
     uint32_t *sent_at, *read_at, *reads;
@@ -51,7 +52,18 @@ static inline const hki_step *hki_graph_step(const hki_graph *g, uint32_t node)
 /* "OUT[2..4)" */
 const char *hki_slice_text(hki_slice, char text[48]);
 
-/* The passes, in this order; false: the graph's status tells why. */
+/* Edges between the nodes of one or more copies of a graph. */
+typedef struct hki_edges {
+    uint32_t (*pair)[2], n, room, nodes;
+    uint32_t *at, *next; /* node k precedes next[at[k] .. at[k + 1]), in the order of `pair` */
+    uint32_t *waits;     /* per node: how many precede it */
+} hki_edges;
+/* Makes room for the hazards of each copy, and for `more` edges. Returns false without memory. */
+bool hki_edges_new(hki_graph *, hki_edges *, uint32_t copies, uint32_t more);
+void hki_edges_add(hki_edges *, uint32_t from, uint32_t to);
+void hki_edges_index(hki_edges *); /* fills at, next and waits, once all edges are added */
+
+/* The passes, in this order; false: the graph's status tells why, or memory ran out. */
 bool hki_check_form(hki_graph *);                  /* check_form.c */
 bool hki_check_hazards(hki_graph *);               /* check_form.c */
 bool hki_graph_match(hki_graph *);                 /* check_graph.c: finds each reading's message */
@@ -59,6 +71,5 @@ bool hki_graph_order(hki_graph *, uint32_t slots); /* check_graph.c: fills order
 void hki_graph_walk(hki_graph *); /* check_graph.c: measures inline_slots, by_reference */
 /* check_value.c: runs the graph symbolically, compares the results. */
 bool hki_check_values(hki_graph *);
-bool hki_check_barrier(hki_graph *); /* check.c */
 
 #endif

@@ -38,10 +38,7 @@ static bool rehash(value_space *w)
 {
     const uint32_t size = 2 * w->table_size;
     value *table = hki_alloc(size * sizeof *table);
-    if (!table) {
-        w->g->status = HK_NO_MEMORY;
-        return false;
-    }
+    if (!table) return false;
     for (value v = 1; v < w->ntrees; v++) {
         uint32_t at = (uint32_t)w->trees[v].hash & (size - 1);
         while (table[at])
@@ -67,10 +64,8 @@ static value intern(value_space *w, const tree *t, const value *kid)
             return w->table[at];
     }
     if (!HKI_RESERVE(w->trees, w->ntrees, 1, w->trees_room) ||
-        !HKI_RESERVE(w->kids, w->nkids, t->n, w->kids_room)) {
-        w->g->status = HK_NO_MEMORY;
+        !HKI_RESERVE(w->kids, w->nkids, t->n, w->kids_room))
         return 0;
-    }
     const value v = w->table[at] = w->ntrees++;
     w->trees[v] = *t;
     w->trees[v].child = w->nkids;
@@ -205,10 +200,10 @@ static bool open(value_space *w)
     w->trees = hki_alloc(w->trees_room * sizeof *w->trees);
     w->kids = hki_alloc(w->kids_room * sizeof *w->kids);
     w->table = hki_alloc(w->table_size * sizeof *w->table);
-    if (!w->trees || !w->kids || !w->table) g->status = HK_NO_MEMORY;
-    for (uint32_t r = 0; r < g->ranks && !g->status; r++)
-        if (!fill_inputs(w, r)) g->status = HK_NO_MEMORY;
-    return !g->status;
+    bool ok = w->trees && w->kids && w->table && !g->status;
+    for (uint32_t r = 0; ok && r < g->ranks; r++)
+        ok = fill_inputs(w, r);
+    return ok;
 }
 
 /* ---- Steps */
@@ -386,7 +381,6 @@ bool hki_check_values(hki_graph *g)
     for (uint32_t i = 0; ok && i < g->nodes; i++)
         ok = run_step(&w, g->order[i]);
     ok = ok && check_results(&w);
-    if (!ok && !g->status) g->status = HK_NO_MEMORY;
     hki_free(w.trees);
     hki_free(w.kids);
     hki_free(w.table);

@@ -303,17 +303,6 @@ size_t hki_plan_chunk(const hki_plan *p, size_t slot_bytes)
     return p->call.codec && w > HKI_CODEC_PIECE ? w - w % HKI_CODEC_PIECE : w;
 }
 
-void hki_plan_sent(const hki_plan *p, uint64_t *messages, uint64_t *elems)
-{
-    *messages = *elems = 0;
-    for (uint32_t i = 0; i < p->nsteps; i++) {
-        const hki_step *s = &p->steps[i];
-        if (s->kind == HKI_STEP_POST || s->nto == 0) continue;
-        *messages += s->nto;
-        *elems += s->nto * hki_slice_elems(p, s->slice);
-    }
-}
-
 bool hki_step_receives_from(const hki_plan *plan, const hki_step *s, uint32_t peer)
 {
     if (s->kind == HKI_STEP_RECV || s->kind == HKI_STEP_AWAIT) return s->peer == peer;

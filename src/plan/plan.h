@@ -232,8 +232,6 @@ static inline bool hki_slice_equal(hki_slice a, hki_slice b)
 /* Elements of a block in the widest chunk such that no message exceeds slot_bytes; 64-byte
  * multiples, at least one line. */
 size_t hki_plan_chunk(const hki_plan *, size_t slot_bytes);
-/* Payload messages and elements this rank sends. */
-void hki_plan_sent(const hki_plan *, uint64_t *messages, uint64_t *elems);
 uint64_t hki_plan_sent_to_other_sites(const hki_plan *); /* elements; the call has a layout */
 
 #endif

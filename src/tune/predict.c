@@ -29,9 +29,8 @@ typedef struct play {
     uint32_t chunks, steps; /* of all chunks */
     size_t w;
     hki_pipeline pipeline;
-    /* Edges, and per step how many still hold it back, and since when nothing does. */
-    uint32_t (*edge)[2], edges, room, *after_at, *after, *waits;
-    uint64_t *ready;
+    hki_edges edges; /* between steps; `waits` also counts messages, and goes down to 0 */
+    uint64_t *ready; /* per step: since when nothing holds it back */
     moment *heap;
     uint32_t waiting;
     play_resource *cpu, *links;             /* links: out of each host, and into it */
@@ -69,22 +68,15 @@ static moment pop(play *p)
 static void release(play *p, uint32_t step, uint64_t at)
 {
     p->ready[step] = hki_max(p->ready[step], at);
-    if (!--p->waits[step]) push(p, p->ready[step], step);
+    if (!--p->edges.waits[step]) push(p, p->ready[step], step);
 }
 
 /* ---- What waits for what */
 
-static void edge(play *p, uint32_t from, uint32_t to)
-{
-    HKI_ASSERT(p->edges < p->room);
-    p->edge[p->edges][0] = from;
-    p->edge[p->edges++][1] = to;
-}
-
 /* Appends a step to a sequence, whose last step is `*previous` - 1. */
 static void follow(play *p, uint32_t *previous, uint32_t step)
 {
-    if (*previous) edge(p, *previous - 1, step);
+    if (*previous) hki_edges_add(&p->edges, *previous - 1, step);
     *previous = step + 1;
 }
 
@@ -97,10 +89,10 @@ static void collect_step(play *p, uint32_t n, uint32_t c, uint32_t *last)
                    depth = p->pipeline.depth;
     const hki_hazards *h = &g->plans[r]->hazards;
     for (uint32_t k = h->at[i]; k < h->at[i + 1]; k++)
-        edge(p, base + g->first[r] + h->pred[k], base + n);
+        hki_edges_add(&p->edges, base + g->first[r] + h->pred[k], base + n);
     for (uint32_t k = g->read_at[n]; k < g->read_at[n + 1]; k++)
         follow(p, &last[g->rank_of[g->msgs[g->reads[k]].from]], base + n);
-    if (c >= depth) edge(p, base - depth * g->nodes + g->first[r + 1] - 1, base + n);
+    if (c >= depth) hki_edges_add(&p->edges, base - depth * g->nodes + g->first[r + 1] - 1, base + n);
     if (hki_graph_step(g, n)->nto) follow(p, &last[r], base + n);
 }
 
@@ -126,7 +118,7 @@ static void collect_slots(play *p, uint32_t r, uint32_t slots)
         const uint32_t to = k / each * g->nodes + g->seq[first + k % each];
         const uint32_t c = (k - slots) / each, sent = g->seq[first + (k - slots) % each];
         for (uint32_t m = g->sent_at[sent]; m < g->sent_at[sent + 1]; m++)
-            edge(p, c * g->nodes + g->msgs[m].to, to);
+            hki_edges_add(&p->edges, c * g->nodes + g->msgs[m].to, to);
     }
 }
 
@@ -137,33 +129,18 @@ static void *new_of(play *p, size_t n, size_t bytes)
 
 static bool collect(play *p, uint32_t slots)
 {
-    const hki_graph *g = &p->graph;
-    uint32_t preds = 0;
-    for (uint32_t r = 0; r < g->ranks; r++)
-        preds += g->plans[r]->hazards.npred;
-    p->room = p->chunks * (preds + 2 * g->nodes + 2 * g->nmsgs);
-    p->edge = new_of(p, p->room, sizeof *p->edge);
-    p->after_at = new_of(p, p->steps, sizeof *p->after_at);
-    p->after = new_of(p, p->room, sizeof *p->after);
-    p->waits = new_of(p, p->steps, sizeof *p->waits);
+    hki_graph *g = &p->graph;
     uint32_t *last = new_of(p, g->ranks, sizeof *last);
-    if (g->status) return false;
+    if (!hki_edges_new(g, &p->edges, p->chunks, 2 * g->nodes + 2 * g->nmsgs)) return false;
     for (uint32_t r = 0; r < g->ranks; r++) {
         memset(last, 0, g->ranks * sizeof *last);
         collect_rank(p, r, last);
         /* On high-latency links the sockets' buffers take the messages in flight. */
         if (!p->pipeline.lag) collect_slots(p, r, slots);
     }
-    for (uint32_t k = 0; k < p->edges; k++) {
-        p->after_at[p->edge[k][0]]++;
-        p->waits[p->edge[k][1]]++;
-    }
+    hki_edges_index(&p->edges);
     for (uint32_t s = 0; s < p->steps; s++)
-        p->waits[s] += g->read_at[s % g->nodes + 1] - g->read_at[s % g->nodes];
-    for (uint32_t s = 0; s < p->steps; s++)
-        p->after_at[s + 1] += p->after_at[s];
-    for (uint32_t k = p->edges; k-- > 0;)
-        p->after[--p->after_at[p->edge[k][0]]] = p->edge[k][1];
+        p->edges.waits[s] += g->read_at[s % g->nodes + 1] - g->read_at[s % g->nodes];
     return true;
 }
 
@@ -340,8 +317,8 @@ static void run(play *p, moment m)
     p->ended[chunk] = hki_max(p->ended[chunk], done);
     for (uint32_t k = g->sent_at[node]; k < g->sent_at[node + 1]; k++)
         leave(p, chunk, k, done);
-    for (uint32_t k = p->after_at[m.what]; k < p->after_at[m.what + 1]; k++)
-        release(p, p->after[k], done);
+    for (uint32_t k = p->edges.at[m.what]; k < p->edges.at[m.what + 1]; k++)
+        release(p, p->edges.next[k], done);
 }
 
 /* ---- The result */
@@ -406,7 +383,7 @@ static bool play_all(play *p, hki_prediction *result)
         p->uplinks = new_of(p, 2 * (size_t)hosts, sizeof *p->uplinks);
     if (g->status || !collect(p, (uint32_t)hki_max(g->plans[0]->call.slots, 2))) return false;
     for (uint32_t s = 0; s < p->steps; s++)
-        if (!p->waits[s]) push(p, 0, s);
+        if (!p->edges.waits[s]) push(p, 0, s);
     uint32_t done = 0;
     while (p->waiting) {
         const moment m = pop(p);
@@ -458,7 +435,7 @@ uint64_t hki_predict_call(const hki_algo *a, const hki_call *call, size_t slot_b
     c.in_place = false; /* of a rooted operation that is each rank's own business */
     bool good = true;
     for (uint32_t r = 0; r < c.ranks; r++) {
-        hki_plan_init(at[r] = &plan[r]);
+        at[r] = &plan[r];
         c.rank = r;
         good = good && !hki_algo_plan(a, &c, at[r]);
     }
