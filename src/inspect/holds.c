@@ -24,19 +24,11 @@ static size_t cells_of(const hki_plan *p)
     return (size_t)p->blocks[HKI_IN].n + p->blocks[HKI_OUT].n + p->blocks[HKI_TEMP].n + 1;
 }
 
-/* In place the other buffer is where this rank's own blocks stand. */
-static bool smaller_out(const hki_plan *p) { return p->blocks[HKI_OUT].n < p->blocks[HKI_IN].n; }
-
-static void fill_inputs(execution *w, uint32_t r)
+/* The cell of a block of the caller's, which may be in the other buffer in place. */
+static uint64_t *placed(const execution *w, uint32_t r, uint8_t buf, uint32_t block)
 {
-    const hki_plan *p = w->graph.plans[r];
-    const hki_call *c = &p->call;
-    const uint32_t in = p->blocks[HKI_IN].n, out = p->blocks[HKI_OUT].n;
-    if (!hki_has_in(c)) return;
-    for (uint32_t b = 0; b < in; b++)
-        *(!c->in_place || in > out
-              ? cell(w, r, HKI_IN, b)
-              : cell(w, r, HKI_OUT, in < out ? hki_own_block(c) : b)) = UINT64_C(1) << r;
+    const hki_slice s = hki_plan_place(w->graph.plans[r], hki_blocks_of(buf, block, 1));
+    return cell(w, r, s.buf, s.first);
 }
 
 static bool open(execution *w)
@@ -50,9 +42,11 @@ static bool open(execution *w)
     w->sent = hki_graph_alloc(g, (g->nodes + 1) * sizeof *w->sent);
     w->unused = hki_graph_alloc(g, sets * sizeof *w->unused);
     for (uint32_t r = 0; !g->status && r < g->ranks; r++) {
+        const hki_plan *p = g->plans[r];
         w->cells[r] = w->unused;
-        w->unused += cells_of(g->plans[r]);
-        fill_inputs(w, r);
+        w->unused += cells_of(p);
+        for (uint32_t b = 0; hki_has_in(&p->call) && b < p->blocks[HKI_IN].n; b++)
+            *placed(w, r, HKI_IN, b) = UINT64_C(1) << r;
     }
     return !g->status;
 }
@@ -86,12 +80,9 @@ static bool do_step(execution *w, uint32_t r, uint32_t node)
 
 static void look(const execution *w, uint32_t r, uint64_t *sets)
 {
-    const hki_plan *p = w->graph.plans[r];
-    const uint32_t n = p->blocks[HKI_OUT].n;
-    const bool moved = p->call.in_place && smaller_out(p);
+    const uint32_t n = w->graph.plans[r]->blocks[HKI_OUT].n;
     for (uint32_t b = 0; b < n; b++)
-        sets[(size_t)r * n + b] = *(moved ? cell(w, r, HKI_IN, hki_own_block(&p->call))
-                                          : cell(w, r, HKI_OUT, b));
+        sets[(size_t)r * n + b] = *placed(w, r, HKI_OUT, b);
 }
 
 /* All walk their lists as far as they get, again and again. */

@@ -295,16 +295,6 @@ static bool run_step(value_space *w, uint32_t n)
 
 /* ---- Results */
 
-static uint32_t last_writer(const hki_plan *p, uint8_t buf, uint32_t block)
-{
-    for (uint32_t i = p->nsteps; i-- > 0;) {
-        const hki_step *s = &p->steps[i];
-        if (s->kind == HKI_STEP_SEND || s->kind >= HKI_STEP_POST || s->slice.buf != buf) continue;
-        if ((block + p->blocks[buf].n - s->slice.first) % p->blocks[buf].n < s->slice.n) return i;
-    }
-    return HKI_NOBODY;
-}
-
 /* Is t what output block b of a rank must be? */
 static bool is_result(const hki_call *c, const tree *t, uint32_t b)
 {
@@ -328,7 +318,8 @@ static bool check_block(value_space *w, uint32_t r, uint32_t b, value *same)
     const hki_call *c = &p->call;
     const bool moved = c->in_place && out_is_smaller(p);
     const uint8_t buf = moved ? HKI_IN : HKI_OUT;
-    const uint32_t block = moved ? hki_own_block(c) : b, writer = last_writer(p, buf, block);
+    const uint32_t block = moved ? hki_own_block(c) : b,
+                   writer = hki_plan_last_writer(p, buf, block, p->nsteps);
     const value v = *cell(w, r, buf, block);
     const tree *t = &w->trees[v];
     if (!v)

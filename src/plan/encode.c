@@ -18,13 +18,10 @@ static uint32_t part_peers(hki_plan *p, const hki_step *s)
 
 static bool is_mixed(const hki_plan *p, const hki_step *s)
 {
-    bool far = false, near = false;
+    uint32_t far = 0;
     for (uint32_t i = 0; i < s->nto; i++)
-        if (hki_call_encodes(&p->call, p->peers[s->to + i]))
-            far = true;
-        else
-            near = true;
-    return far && near && s->kind < HKI_STEP_POST;
+        far += hki_call_encodes(&p->call, p->peers[s->to + i]);
+    return far && far < s->nto && s->kind < HKI_STEP_POST;
 }
 
 /* Other hosts come first, so that this one gets the value as they do. */

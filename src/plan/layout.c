@@ -35,20 +35,15 @@ static void list_members(hki_layout *l)
     const uint32_t ranks = l->ranks;
     memset(l->first, 0, (l->hosts + 1) * sizeof *l->first);
     for (uint32_t r = 0; r < ranks; r++)
-        l->first[l->host[r] + 1]++;
-    for (uint32_t h = 0; h < l->hosts; h++) {
-        l->most = (uint32_t)hki_max(l->most, l->first[h + 1]);
+        l->most = (uint32_t)hki_max(l->most, ++l->first[l->host[r]]);
+    for (uint32_t h = 0; h < l->hosts; h++)
         l->first[h + 1] += l->first[h];
-    }
     l->equal = l->most * l->hosts == ranks;
     l->consecutive = true;
-    for (uint32_t r = 0; r < ranks; r++) {
-        l->member[l->first[l->host[r]]++] = r;
+    for (uint32_t r = ranks; r-- > 0;) {
+        l->member[--l->first[l->host[r]]] = r;
         l->consecutive = l->consecutive && (!r || l->host[r] >= l->host[r - 1]);
     }
-    for (uint32_t h = l->hosts; h > 0; h--) /* each is where the next one was */
-        l->first[h] = l->first[h - 1];
-    l->first[0] = 0;
 }
 
 /* A layout, its levels and its sites are one allocation. Each has host, member, first, rate and

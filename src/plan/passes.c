@@ -3,11 +3,9 @@
  * hazards. */
 #include "plan/plan.h"
 
-/* In place, this rank's own block stands in the larger buffer: one side's slices become the
- * other's, at NCCL's offsets. */
-static hki_slice place(const hki_plan *p, hki_slice s)
+hki_slice hki_plan_place(const hki_plan *p, hki_slice s)
 {
-    if (s.buf >= HKI_TEMP) return s;
+    if (!p->call.in_place || s.buf >= HKI_TEMP) return s;
     const hki_call *c = &p->call;
     const uint32_t in = p->blocks[HKI_IN].n, out = p->blocks[HKI_OUT].n;
     if (in == out)
@@ -22,9 +20,9 @@ static hki_slice place(const hki_plan *p, hki_slice s)
 static void rewrite_in_place(hki_plan *p)
 {
     for (uint32_t i = 0; i < p->nsrcs; i++)
-        p->srcs[i] = place(p, p->srcs[i]);
+        p->srcs[i] = hki_plan_place(p, p->srcs[i]);
     for (uint32_t i = 0; i < p->nsteps; i++)
-        p->steps[i].slice = place(p, p->steps[i].slice);
+        p->steps[i].slice = hki_plan_place(p, p->steps[i].slice);
 }
 
 static void drop_idle_copies(hki_plan *p)
@@ -39,26 +37,30 @@ static void drop_idle_copies(hki_plan *p)
     p->nsteps = kept;
 }
 
+uint32_t hki_plan_last_writer(const hki_plan *p, uint8_t buf, uint32_t block, uint32_t before)
+{
+    const uint32_t n = p->blocks[buf].n;
+    for (uint32_t i = before; i-- > 0;) {
+        const hki_step *s = &p->steps[i];
+        if (s->kind == HKI_STEP_SEND || s->kind >= HKI_STEP_POST || s->slice.buf != buf) continue;
+        if ((block + n - s->slice.first) % n < s->slice.n) return i;
+    }
+    return UINT32_MAX;
+}
+
 /* The scaling belongs to the step that makes a value complete. Walking backwards, a block of the
  * result that is last written by a reduction is complete there; one last written by a copy is
  * traced to the copy's source; one received arrives complete. Empty blocks have no value: what once
  * covered them may be a partial result of others. */
 static void mark(hki_plan *p, uint8_t buf, uint32_t block, uint32_t before)
 {
-    const uint32_t n = p->blocks[buf].n;
-    HKI_DEBUG_ASSERT(block < n && before <= p->nsteps);
-    for (uint32_t i = before; i-- > 0;) {
-        hki_step *s = &p->steps[i];
-        const uint32_t at = (block + n - s->slice.first) %
-                            n; /* distance around the ring of blocks */
-        if (s->kind == HKI_STEP_SEND || s->kind >= HKI_STEP_POST || s->slice.buf != buf ||
-            at >= s->slice.n)
-            continue;
-        if (s->kind == HKI_STEP_REDUCE) s->scale = true;
-        if (s->kind == HKI_STEP_COPY)
-            mark(p, p->srcs[s->src].buf, hki_slice_block(p, p->srcs[s->src], at), i);
-        return;
-    }
+    const uint32_t n = p->blocks[buf].n, i = hki_plan_last_writer(p, buf, block, before);
+    if (i == UINT32_MAX) return;
+    hki_step *s = &p->steps[i];
+    const uint32_t at = (block + n - s->slice.first) % n; /* distance around the ring of blocks */
+    if (s->kind == HKI_STEP_REDUCE) s->scale = true;
+    if (s->kind == HKI_STEP_COPY)
+        mark(p, p->srcs[s->src].buf, hki_slice_block(p, p->srcs[s->src], at), i);
 }
 
 static void mark_scale(hki_plan *p)
@@ -66,7 +68,7 @@ static void mark_scale(hki_plan *p)
     const hki_call *c = &p->call;
     if (!hki_op_reduces(c->op) || !c->red.scaling || !hki_has_out(c)) return;
     for (uint32_t b = 0; b < p->blocks[HKI_OUT].n; b++) {
-        const hki_slice out = hki_blocks_of(HKI_OUT, b, 1), at = c->in_place ? place(p, out) : out;
+        const hki_slice at = hki_plan_place(p, hki_blocks_of(HKI_OUT, b, 1));
         if (p->blocks[at.buf].len[at.first]) mark(p, at.buf, at.first, p->nsteps);
     }
 }

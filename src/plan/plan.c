@@ -94,19 +94,16 @@ static bool good(hki_plan *p, hki_slice s)
         return fail(p, HK_INVALID, "no such buffer or rank in a slice");
     if (s.buf == HKI_MSG || s.n == 0) return true;
     const uint32_t n = p->blocks[s.buf].n;
-    if (s.n > n || s.first >= n || (s.buf == HKI_TEMP && s.first + s.n > n))
-        return fail(p, HK_INVALID, "a slice reaches beyond its buffer's blocks");
-    return true;
+    return require(p, s.n <= n && s.first < n && (s.buf != HKI_TEMP || s.first + s.n <= n),
+                   "a slice reaches beyond its buffer's blocks");
 }
 
 static bool same_shape(hki_plan *p, hki_slice a, hki_slice b)
 {
     if (a.buf == HKI_MSG || b.buf == HKI_MSG) return true;
-    if (a.n != b.n)
-        return fail(p, HK_INVALID, "operands of a step have different numbers of blocks");
-    if (!hki_slices_same_lengths(p, a, b))
-        return fail(p, HK_INVALID, "operands of a step have blocks of different lengths");
-    return true;
+    return require(p, a.n == b.n, "operands of a step have different numbers of blocks") &&
+           require(p, hki_slices_same_lengths(p, a, b),
+                   "operands of a step have blocks of different lengths");
 }
 
 size_t hki_slice_elems(const hki_plan *p, hki_slice s)
@@ -141,10 +138,8 @@ void hki_plan_end_round(hki_plan *p)
 
 static bool good_peer(hki_plan *p, uint32_t peer)
 {
-    if (p->status) return false;
-    if (peer >= p->call.ranks || peer == p->call.rank)
-        return fail(p, HK_INVALID, "a step names itself or no rank as its peer");
-    return true;
+    return !p->status && require(p, peer < p->call.ranks && peer != p->call.rank,
+                                 "a step names itself or no rank as its peer");
 }
 
 static void token(hki_plan *p, hki_step_kind kind, uint32_t t, uint32_t peer)

@@ -190,6 +190,11 @@ void hki_plan_fuse(hki_plan *);
  * of their own, and a result that this rank sends is rounded here too. After fusing; nothing
  * without a codec. Returns plan->status. */
 hk_status hki_plan_encode(hki_plan *);
+/* Returns where a slice is. In place, this rank's own block stands in the larger buffer: one side's
+ * slices become the other's, at NCCL's offsets. */
+hki_slice hki_plan_place(const hki_plan *, hki_slice);
+/* Returns the last step below `before` that writes a block, or UINT32_MAX. */
+uint32_t hki_plan_last_writer(const hki_plan *, uint8_t buf, uint32_t block, uint32_t before);
 /* Are the messages that this step sends encoded? */
 static inline bool hki_step_encodes(const hki_plan *p, const hki_step *s)
 {
