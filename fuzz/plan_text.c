@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Any bytes are a plan or an error; a plan that was read prints to what reads as the same plan; and
  * whatever was read, the passes and the checker can take. */
+#include "inspect/equal_test.h"
 #include "inspect/holds.h"
 #include "inspect/plans.h"
 #include "target.h"

@@ -119,10 +119,9 @@ double hki_estimate_us(const hki_plans *plans, const hki_rates *rates, size_t by
 {
     if (!plans->deadlock_free) return -1;
     const uint32_t ranks = plans->ranks;
-    hki_plan *copies = hki_alloc(ranks * sizeof *copies);
-    hki_plan **at = hki_alloc(ranks * sizeof(hki_plan *));
-    uint32_t *links = hki_alloc(ranks * sizeof *links);
-    size_t *lengths = copies && at && links ? resize(plans, bytes, copies) : NULL;
+    hki_plan *copies = hki_alloc(ranks * sizeof *copies), *at[ranks];
+    uint32_t links[ranks];
+    size_t *lengths = copies ? resize(plans, bytes, copies) : NULL;
     double us = -1;
     if (lengths) {
         hki_call *call = &copies[0].call;
@@ -139,8 +138,6 @@ double hki_estimate_us(const hki_plans *plans, const hki_rates *rates, size_t by
         if (hki_predict(at, ranks, message_bytes, &kept, &result)) us = (double)result.ns / 1e3;
     }
     hki_free(lengths);
-    hki_free(links);
-    hki_free(at);
     hki_free(copies);
     return us;
 }

@@ -53,9 +53,12 @@ const char *hki_plans_prepare(const hki_algo *algo, hki_call *c)
     return algo ? hki_algo_objection(algo, c) : NULL;
 }
 
-static hki_plans *build(const hki_algo *algo, hki_call c, uint32_t rank, char error[HK_TOOL_TEXT])
+hki_plans *hki_plans_build(const hki_algo *algo, hki_call c, uint32_t rank,
+                           char error[HK_TOOL_TEXT])
 {
-    hki_plans *t = new_plans(c.ranks, error);
+    const char *why = hki_plans_prepare(algo, &c);
+    if (why) snprintf(error, HK_TOOL_TEXT, "%s by %s: %s", hki_op_name(c.op), algo->name, why);
+    hki_plans *t = why ? NULL : new_plans(c.ranks, error);
     if (!t) return NULL;
     size_t *counts = hki_alloc(c.ranks * sizeof *counts);
     /* The other ranks of a gather or scatter. */
@@ -66,7 +69,7 @@ static hki_plans *build(const hki_algo *algo, hki_call c, uint32_t rank, char er
     if (hki_ops[c.op].in.counted) c.in_counts = counts;
     if (hki_ops[c.op].out.counted) c.out_counts = counts;
     hk_status status = counts ? HK_OK : HK_NO_MEMORY;
-    const char *why = "out of memory for plans";
+    why = "out of memory for plans";
     for (uint32_t r = 0; !status && r < c.ranks; r++) {
         if (rank != HKI_EVERY_RANK && r != rank) continue;
         c.rank = r;
@@ -79,15 +82,6 @@ static hki_plans *build(const hki_algo *algo, hki_call c, uint32_t rank, char er
     snprintf(error, HK_TOOL_TEXT, "%s by %s: rank %u: %s", hki_op_name(c.op), algo->name, c.rank,
              why);
     hki_plans_free(t);
-    return NULL;
-}
-
-hki_plans *hki_plans_build(const hki_algo *algo, hki_call c, uint32_t rank,
-                           char error[HK_TOOL_TEXT])
-{
-    const char *objection = hki_plans_prepare(algo, &c);
-    if (!objection) return build(algo, c, rank, error);
-    snprintf(error, HK_TOOL_TEXT, "%s by %s: %s", hki_op_name(c.op), algo->name, objection);
     return NULL;
 }
 
@@ -129,10 +123,9 @@ static bool one_call(const hki_plans *t, char error[HK_TOOL_TEXT])
 /* The caller frees *t, also after an error. */
 static bool read_plans(const char *text, size_t len, hki_plans **t, char error[HK_TOOL_TEXT])
 {
-    hki_plan p;
+    hki_plan p = {0};
     size_t used = 0;
     bool ok = true;
-    hki_plan_init(&p);
     *error = 0;
     do
         ok = !hki_plan_parse(text, len, &used, &p, error) && place(t, &p, error);

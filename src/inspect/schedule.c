@@ -221,7 +221,6 @@ hk_status hki_schedules_write(hki_schedules *s, const hki_algo *algo, const hki_
     hk_status status = HK_OK;
     bool fits = false;
     *s = (hki_schedules){0};
-    hki_plan_init(&w.plan);
     for (uint32_t i = 0; !status && !fits && i < HKI_COUNT(rules); i++) {
         const uint32_t n = rules[i][0], by_bits = rules[i][1];
         if (possible(P, n, by_bits)) status = try_rule(&w, n, by_bits, &fits);

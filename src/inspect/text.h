@@ -41,7 +41,4 @@ size_t hki_plan_print(const hki_plan *, size_t width, uint32_t depth, char *buf,
 hk_status hki_plan_parse(const char *text, size_t len, size_t *used, hki_plan *out,
                          char error[HKI_TEXT_ERROR]);
 
-/* Do both say the same? What text leaves out is not compared. */
-bool hki_plan_equal(const hki_plan *, const hki_plan *);
-
 #endif

@@ -4,6 +4,7 @@
  * line. */
 #include "algo/plans_test.h"
 #include "plan/check.h"
+#include "inspect/equal_test.h"
 #include "inspect/text.h"
 #include "test.h"
 

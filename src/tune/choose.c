@@ -3,7 +3,6 @@
 
 #include "algo/order.h"
 #include "algo/sites.h"
-#include "tune/crossings.h"
 #include "tune/predict.h"
 #include "tune/window.h"
 
@@ -37,6 +36,8 @@ typedef struct rule {
 /* If the rate is unknown. It is low, since too many bytes cost more than one more round. */
 #define ASSUMED_MB_PER_S 25
 #define ASSUMED_GATHER_MB_PER_S 125 /* an all_gather in one round sends no more bytes */
+#define CROSSINGS_HOSTS 256 /* the plans of more take too long to build */
+#define BLOCK_ELEMS 65536 /* enough for every algorithm to cut a vector into all its parts */
 #define FEW_RANKS 8 /* local rules for more ranks come from the predictor, not from measurements */
 enum {
     /* Whether or not there is a CPU for each rank. */
@@ -443,6 +444,35 @@ static const hki_algo *by_sites(const hki_call *c, hki_wish wish, bool strict)
     return a;
 }
 
+/* Returns a figure that is proportional to what an algorithm sends between the call's sites, from
+ * its plans for one rank per host. It does not depend on size or rank; 0 without memory. */
+static uint64_t crossings_of(const hki_algo *a, const hki_call *given, bool declares_sites)
+{
+    const hki_layout *sites = given->layout->sites;
+    const uint32_t hosts = sites->ranks;
+    uint32_t key[hosts];
+    for (uint32_t h = 0; h < hosts; h++)
+        key[h] = h;
+    hki_layout *l = hki_layout_new(hosts, key);
+    if (!l) return 0;
+    hki_layout_set_sites(l, sites->host, declares_sites);
+    hki_call c = {.op = given->op == HKI_REDUCE_SCATTER_V ? HKI_REDUCE_SCATTER : given->op,
+                  .ranks = hosts,
+                  .root = given->layout->host[given->root],
+                  .dtype = given->dtype,
+                  .red = given->red,
+                  .layout = l,
+                  .codec = given->codec};
+    c.count = (size_t)BLOCK_ELEMS * (hki_ops[c.op].in.is == HKI_VECTOR ? hosts : 1);
+    hki_plan plan = {0};
+    uint64_t elems = 0;
+    for (; c.rank < hosts && !hki_algo_plan(a, &c, &plan); c.rank++)
+        elems += hki_plan_sent_to_other_sites(&plan);
+    hki_plan_fini(&plan);
+    hki_free(l);
+    return c.rank == hosts ? elems : 0;
+}
+
 /* For a large sum whose bits must not depend on the sites. Returns the algorithm with those bits
  * that crosses the uplinks least, or NULL without memory. */
 static const hki_algo *by_crossings(const hki_call *c, const hki_algo *usual, hki_wish wish,
@@ -460,7 +490,7 @@ static const hki_algo *by_crossings(const hki_call *c, const hki_algo *usual, hk
     uint64_t least = UINT64_MAX;
     for (size_t i = 0; i < HKI_COUNT(candidates); i++) {
         if (!candidates[i] || candidates[i] == best) continue;
-        const uint64_t crossings = hki_crossings(candidates[i], c, l->declares_sites);
+        const uint64_t crossings = crossings_of(candidates[i], c, l->declares_sites);
         if (!crossings) return NULL; /* ranks must not choose differently */
         if (crossings < least) best = candidates[i];
         least = hki_min(least, crossings);
@@ -471,13 +501,13 @@ static const hki_algo *by_crossings(const hki_call *c, const hki_algo *usual, hk
 double hki_site_gain(const hki_algo *a, const hki_call *c, hki_wish wish, bool strict)
 {
     const hki_layout *l = c->layout;
-    if (!l || !l->sites || l->declares_sites || l->hosts > HKI_CROSSINGS_HOSTS ||
+    if (!l || !l->sites || l->declares_sites || l->hosts > CROSSINGS_HOSTS ||
         hki_choice_bytes(c) <= SMALL_SITE_BYTES)
         return 0;
     const hki_algo *declared = if_it_suits("site_direct", c, wish, strict);
     if (!declared || hki_sites_of(c) || (wish < HKI_WISH_NOT && hki_wish_at(wish, 0))) return 1;
-    const uint64_t least = hki_crossings(declared, c, true);
-    return least ? (double)hki_crossings(a, c, false) / (double)least : 0;
+    const uint64_t least = crossings_of(declared, c, true);
+    return least ? (double)crossings_of(a, c, false) / (double)least : 0;
 }
 
 static const hki_algo *by_rules(const hki_call *c, hki_where where, hki_wish wish, bool strict)
