@@ -6,8 +6,9 @@
 
 #include <stdlib.h>
 
-hk_status hki_comm_derive(hk_comm *parent, const hki_settings *settings, const int *ranks,
-                          uint32_t n, uint64_t uid, hk_comm **out)
+/* Creates a communicator of these ranks of `parent`, which include the caller's. All of them pass
+ * the same, unused uid. It sends nothing, so the parent may have failed. */
+static hk_status derive(hk_comm *parent, const int *ranks, uint32_t n, uint64_t uid, hk_comm **out)
 {
     char error[160];
     uint32_t *list = hki_alloc(n * sizeof *list);
@@ -21,7 +22,7 @@ hk_status hki_comm_derive(hk_comm *parent, const hki_settings *settings, const i
         list[i] = (uint32_t)(parent->routes.peers[ranks[i]] - members.block->peer);
         if (ranks[i] == (int)parent->routes.shape.rank) members.rank = i;
     }
-    const hk_status status = hki_comm_create(out, parent->engine, settings, &members, error);
+    const hk_status status = hki_comm_create(out, parent->engine, &parent->settings, &members, error);
     hki_free(list);
     if (status) return hki_error(parent, status, "%s", error);
     hki_lock_take(&parent->engine->lock);
@@ -33,39 +34,27 @@ hk_status hki_comm_derive(hk_comm *parent, const hki_settings *settings, const i
 typedef struct claim {
     int64_t color, key;
 } claim;
-typedef struct member {
-    int64_t key;
-    uint32_t rank;
-} member;
 
-static int by_key(const void *a, const void *b)
+static int by_key(const void *a, const void *b, void *claims)
 {
-    const member *x = a, *y = b;
-    if (x->key != y->key) return x->key < y->key ? -1 : 1;
-    return (x->rank > y->rank) - (x->rank < y->rank);
+    const claim *all = claims;
+    const int x = *(const int *)a, y = *(const int *)b;
+    if (all[x].key != all[y].key) return all[x].key < all[y].key ? -1 : 1;
+    return (x > y) - (x < y);
 }
 
 /* Finds the members of this rank's color, in order, from the colors and keys of all ranks. */
-static hk_status form(hk_comm *parent, const claim *all, uint64_t round, hk_comm **out)
+static hk_status form(hk_comm *parent, claim *all, int color, hk_comm **out)
 {
-    const uint32_t P = parent->routes.shape.ranks, me = parent->routes.shape.rank;
-    member *m = hki_alloc(P * sizeof *m);
+    const uint32_t P = parent->routes.shape.ranks;
     int *members = hki_alloc(P * sizeof *members);
-    hk_status status;
-    if (m && members) {
-        uint32_t n = 0;
-        for (uint32_t r = 0; r < P; r++)
-            if (all[r].color == all[me].color) m[n++] = (member){all[r].key, r};
-        qsort(m, n, sizeof *m, by_key);
-        for (uint32_t i = 0; i < n; i++)
-            members[i] = (int)m[i].rank;
-        const uint64_t uid = hki_mix(hki_mix(parent->routes.shape.uid, round << 1),
-                                     (uint64_t)all[me].color);
-        status = hki_comm_derive(parent, &parent->settings, members, n, uid, out);
-    } else {
-        status = hki_error(parent, HK_NO_MEMORY, "out of memory for a split of %u ranks", P);
-    }
-    hki_free(m);
+    if (!members) return hki_error(parent, HK_NO_MEMORY, "out of memory for a split of %u ranks", P);
+    uint32_t n = 0;
+    for (uint32_t r = 0; r < P; r++)
+        if (all[r].color == color) members[n++] = (int)r;
+    qsort_r(members, n, sizeof *members, by_key, all);
+    const uint64_t split = hki_mix(parent->routes.shape.uid, (uint64_t)parent->splits << 1);
+    const hk_status status = derive(parent, members, n, hki_mix(split, (uint64_t)color), out);
     hki_free(members);
     return status;
 }
@@ -77,7 +66,7 @@ hk_status hki_comm_split(hk_comm *parent, int color, int key, hk_comm **comm)
     if (!all) return hki_error(parent, HK_NO_MEMORY, "out of memory for a split");
     hk_status status = hki_comm_collective(parent, HKI_ALL_GATHER, &mine, all, 2, HK_I64, NULL);
     if (!status) parent->splits++;
-    if (!status && color >= 0) status = form(parent, all, parent->splits, comm);
+    if (!status && color >= 0) status = form(parent, all, color, comm);
     hki_free(all);
     return status;
 }
@@ -109,7 +98,7 @@ hk_status hki_comm_create_group(hk_comm *parent, const int *ranks, uint32_t n, i
     const uint64_t uid = uses ? hki_mix(key, ++*uses) : 0;
     hki_lock_give(&parent->engine->lock);
     if (!uses) return hki_error(parent, HK_NO_MEMORY, "out of memory for a group");
-    const hk_status status = hki_comm_derive(parent, &parent->settings, ranks, n, uid, comm);
+    const hk_status status = derive(parent, ranks, n, uid, comm);
     if (!status) return HK_OK;
     /* Not created: the next attempt must have the same number as on the other members. */
     hki_lock_take(&parent->engine->lock);

@@ -16,10 +16,6 @@ hk_status hki_comm_create_id(hk_comm **, hki_rendezvous_address *, uint32_t rank
  * the call, and the new communicator is aborted with it until hki_comm_abort_with ends that. */
 hk_status hki_comm_create_like(hk_comm *parent, hk_comm **, hki_rendezvous_address *,
                                uint32_t ranks, uint32_t rank, const hk_config *);
-/* Creates a communicator of these ranks of `parent`, which include the caller's. All of them pass
- * the same, unused uid. It sends nothing, so the parent may have failed. */
-hk_status hki_comm_derive(hk_comm *parent, const hki_settings *, const int *ranks, uint32_t n,
-                          uint64_t uid, hk_comm **);
 /* Aborts a communicator now, unless it finds another failure first. The lock is held. */
 void hki_comm_break(hk_comm *);
 /* Makes a communicator abort once that flag is set, which must outlive this use. NULL ends it. */

@@ -16,26 +16,19 @@ enum {
 /* What `auto` chooses: the smallest that is right without a residual. */
 #define AUTOMATIC "int8"
 
-/* What `auto` is between hosts with such links; 0: they were not measured. NULL: no codec pays. */
-static const hki_codec *codec_for_link(uint32_t mb_per_s)
+/* Returns what `auto` is between these hosts, or NULL if no codec pays. The probe's rate on a
+ * distant link is only a lower bound, and must not decide the results. Of an uplink it knows
+ * nothing. */
+static const hki_codec *automatic_codec(const hk_comm *comm)
 {
     const hki_codec *codec = hki_codec_find(AUTOMATIC);
     const size_t plain = HKI_CODEC_PIECE * sizeof(float);
-    if (!mb_per_s) return NULL;
+    if (comm->layout->latency_ns >= HKI_DISTANT_NS || comm->layout->declares_sites) return codec;
+    if (!comm->tasks.cache.link) return NULL; /* not measured */
     /* Each byte leaves, and another one comes. Half of the gain is kept in reserve. */
-    const uint64_t byte_ps = UINT64_C(1000000) / mb_per_s,
+    const uint64_t byte_ps = UINT64_C(1000000) / comm->tasks.cache.link,
                    saved = 2 * byte_ps * (plain - codec->bytes(HKI_CODEC_PIECE)) / plain;
     return saved > 2 * CODING_PS ? codec : NULL;
-}
-
-/* The probe's rate on a distant link is only a lower bound, and must not decide the results. Of an
- * uplink it knows nothing. */
-static const hki_codec *automatic_codec(const hk_comm *comm)
-{
-    const hki_layout *l = comm->layout;
-    return l->latency_ns >= HKI_DISTANT_NS || l->declares_sites
-               ? hki_codec_find(AUTOMATIC)
-               : codec_for_link(comm->tasks.cache.link);
 }
 
 /* The variable changes the results of a program that knows nothing of it, so each process that is
