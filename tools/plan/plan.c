@@ -212,73 +212,56 @@ static const char *set_text(uint64_t set, char text[256])
     return set ? text : "-";
 }
 
-static int show(const plan_options *o, const hki_plans *plans)
+static void print_cell(const char *text, size_t width, bool is_last)
+{
+    printf("%-*s%s", is_last ? 0 : (int)width, text, is_last ? "\n" : "  ");
+}
+
+static void show(const plan_options *o, const hki_plans *plans)
 {
     const hki_call *call = &plans->plans->call;
     const uint32_t steps = hki_plans_steps(plans), blocks = plans->plans->blocks[HKI_OUT].n;
     char text[256];
     size_t width = 8;
-    if (!blocks) {
-        fprintf(stderr, "hocket plan: --show: %s has no output to show\n", hki_op_name(call->op));
-        return TOOL_USAGE;
-    }
-    if (call->ranks > 64) {
-        fprintf(stderr, "hocket plan: --show is for up to 64 ranks\n");
-        return TOOL_USAGE;
-    }
+    if (!blocks) tool_fail(TOOL_USAGE, "--show: %s has no output to show", hki_op_name(call->op));
+    if (call->ranks > 64) tool_fail(TOOL_USAGE, "--show is for up to 64 ranks");
     const size_t cells = (size_t)call->ranks * blocks;
     uint64_t *sets = tool_alloc(cells * sizeof *sets);
     const hk_status status = hki_plan_holds(plans->at, plans->ranks, o->show, sets);
-    if (status) {
-        const char *why = status == HK_INVALID
-                              ? "in list order these plans get stuck, or their messages do not fit"
-                              : hk_status_string(status);
-        fprintf(stderr, "hocket plan: --show: %s\n", why);
-        free(sets);
-        return TOOL_WRONG_DATA;
-    }
+    if (status)
+        tool_fail(TOOL_WRONG_DATA, "--show: %s",
+                  status == HK_INVALID
+                      ? "in list order these plans get stuck, or their messages do not fit"
+                      : hk_status_string(status));
     for (size_t i = 0; i < cells; i++)
         width = strlen(set_text(sets[i], text)) > width ? strlen(text) : width;
     printf("%s by %s, after step %u of %u: whose input is in each output block of each rank\n%10s",
            hki_op_name(call->op), plans->plans->algorithm, o->show < steps ? o->show : steps, steps,
            "");
     for (uint32_t b = 0; b < blocks; b++) {
-        char name[32];
-        snprintf(name, sizeof name, blocks > 1 ? "out[%u]" : "out", b);
-        printf(b + 1 < blocks ? "%-*s  " : "%.*s%s", (int)width, b + 1 < blocks ? name : "", name);
+        snprintf(text, sizeof text, blocks > 1 ? "out[%u]" : "out", b);
+        print_cell(text, width, b + 1 == blocks);
     }
-    puts("");
-    for (uint32_t r = 0; r < call->ranks; r++) {
-        printf("rank %-5u", r);
-        for (uint32_t b = 0; b < blocks; b++) {
-            const char *set = set_text(sets[(size_t)r * blocks + b], text);
-            if (b + 1 < blocks)
-                printf("%-*s  ", (int)width, set);
-            else
-                puts(set);
-        }
+    for (size_t i = 0; i < cells; i++) {
+        if (i % blocks == 0) printf("rank %-5zu", i / blocks);
+        print_cell(set_text(sets[i], text), width, (i + 1) % blocks == 0);
     }
     free(sets);
-    return TOOL_OK;
 }
 
 /* ---- */
 
-static int look(const plan_options *o, hki_plans *plans)
+static void prove(const plan_options *o, hki_plans *plans)
 {
-    if (o->check || o->cost) {
-        hki_check_report report;
-        const hk_status status = hki_plans_check(plans, &report);
-        if (status) {
-            fprintf(stderr, "hocket plan: wrong: %s\n", report.text);
-            return status == HK_INVALID ? TOOL_WRONG_DATA : TOOL_COMMUNICATOR;
-        }
-        if (o->check) print_proven(plans, &report);
-        if (o->check && o->cost) puts("");
-        if (o->cost) plan_print_cost(plans, &report);
-        if (o->showing) puts("");
-    }
-    return o->showing ? show(o, plans) : TOOL_OK;
+    hki_check_report report;
+    const hk_status status = hki_plans_check(plans, &report);
+    if (status)
+        tool_fail(status == HK_INVALID ? TOOL_WRONG_DATA : TOOL_COMMUNICATOR, "wrong: %s",
+                  report.text);
+    if (o->check) print_proven(plans, &report);
+    if (o->check && o->cost) puts("");
+    if (o->cost) plan_print_cost(plans, &report);
+    if (o->showing) puts("");
 }
 
 static const char doc[] =
@@ -307,13 +290,11 @@ static int run(int argc, char **argv)
         return TOOL_OK;
     }
     hki_plans *plans = plans_of(&given);
-    int code = TOOL_OK;
-    if (given.check || given.cost || given.showing)
-        code = look(&given, plans);
-    else
-        print(&given, plans);
+    if (given.check || given.cost) prove(&given, plans);
+    if (given.showing) show(&given, plans);
+    if (!given.check && !given.cost && !given.showing) print(&given, plans);
     hki_plans_free(plans);
-    return code;
+    return TOOL_OK;
 }
 
 const tool_command tool_command_plan = {

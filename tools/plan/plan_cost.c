@@ -25,12 +25,9 @@ static double estimate_us(const hki_plans *plans, size_t bytes, hki_term term)
 
 static void row(const char *what, bool stated, uint64_t formula, uint64_t measured)
 {
-    printf("  %-24s ", what);
-    if (stated)
-        printf("%14llu", (unsigned long long)formula);
-    else
-        printf("%14s", "-");
-    printf(" %14llu%s\n", (unsigned long long)measured,
+    char text[24] = "-";
+    if (stated) snprintf(text, sizeof text, "%" PRIu64, formula);
+    printf("  %-24s %14s %14" PRIu64 "%s\n", what, text, measured,
            stated && formula != measured ? "  (differs)" : "");
 }
 
