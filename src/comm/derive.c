@@ -53,7 +53,7 @@ static hk_status form(hk_comm *parent, claim *all, int color, hk_comm **out)
     for (uint32_t r = 0; r < P; r++)
         if (all[r].color == color) members[n++] = (int)r;
     qsort_r(members, n, sizeof *members, by_key, all);
-    const uint64_t split = hki_mix(parent->routes.shape.uid, (uint64_t)parent->splits << 1);
+    const uint64_t split = hki_mix(parent->routes.shape.uid, parent->splits << 1);
     const hk_status status = derive(parent, members, n, hki_mix(split, (uint64_t)color), out);
     hki_free(members);
     return status;

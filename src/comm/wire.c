@@ -76,10 +76,8 @@ static bool encodes(hki_wish wish, hki_op op)
     const hki_algo *named = wish < HKI_WISH_NOT ? hki_wish_at(wish, 0) : NULL;
     for (unsigned k = 0; named && hki_wish_at(wish, k); k++)
         if (hki_wish_at(wish, k)->traits & HKI_ENCODES) return true;
-    for (const hki_algo *const *a = hki_algos; !named && *a; a++)
-        if (((*a)->ops & HKI_OP_BIT(op)) && ((*a)->traits & HKI_ENCODES) &&
-            !hki_wish_excludes(wish, *a))
-            return true;
+    HKI_EACH_ALGO (a, op)
+        if (!named && (a->traits & HKI_ENCODES) && !hki_wish_excludes(wish, a)) return true;
     return false;
 }
 

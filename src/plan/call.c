@@ -80,7 +80,8 @@ size_t hki_own_offset(const hki_call *c)
     return extent(c, c->rank, in == HKI_BLOCKS ? c->in_counts : c->out_counts, NULL);
 }
 
-void hki_part(size_t count, uint32_t P, size_t elem_bytes, uint32_t i, size_t *off, size_t *len)
+/* Part i of `count` elements cut in P parts. */
+static void part(size_t count, uint32_t P, size_t elem_bytes, uint32_t i, size_t *off, size_t *len)
 {
     HKI_DEBUG_ASSERT(i < P && elem_bytes);
     if (count % P == 0) {
@@ -100,8 +101,8 @@ static void subpart(const hki_call *c, uint32_t i, size_t *off, size_t *len)
 {
     const size_t elem_bytes = hki_dtype_size(c->dtype);
     size_t first, count;
-    hki_part(c->count, c->parts / c->subparts, elem_bytes, i / c->subparts, &first, &count);
-    hki_part(count, c->subparts, elem_bytes, i % c->subparts, off, len);
+    part(c->count, c->parts / c->subparts, elem_bytes, i / c->subparts, &first, &count);
+    part(count, c->subparts, elem_bytes, i % c->subparts, off, len);
     *off += first;
 }
 
@@ -118,7 +119,7 @@ static inline size_t layout(const hki_call *c, hki_side side, const size_t *coun
         if (side.is == HKI_VECTOR && HKI_UNLIKELY(c->subparts > 1)) {
             subpart(c, b, &off[b], &len[b]);
         } else if (side.is == HKI_VECTOR) {
-            hki_part(c->count, n, hki_dtype_size(c->dtype), b, &off[b], &len[b]);
+            part(c->count, n, hki_dtype_size(c->dtype), b, &off[b], &len[b]);
         } else {
             len[b] = counts ? counts[b] : side.counted ? 0 : c->count; /* 0: only the root knows */
             off[b] = displs ? displs[b] : packed;

@@ -220,7 +220,5 @@ size_t hki_own_offset(const hki_call *);
 /* Fill off[b] and len[b] (elements) of the n blocks of the input or output. Return the longest. */
 size_t hki_in_layout(const hki_call *, uint32_t n, size_t *off, size_t *len);
 size_t hki_out_layout(const hki_call *, uint32_t n, size_t *off, size_t *len);
-/* Part i of `count` elements cut in P parts. */
-void hki_part(size_t count, uint32_t P, size_t elem_bytes, uint32_t i, size_t *off, size_t *len);
 
 #endif

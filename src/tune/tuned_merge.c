@@ -11,13 +11,17 @@ static const char replaced[] = "# replaced: "; /* shorter than any choice */
 typedef struct merge_output {
     char *text, *end;
     const char *newline;
+    bool *present; /* by new entry: the old text has it. It stands behind the text. */
 } merge_output;
 
-static bool open_output(merge_output *out, const char *old, size_t new_lines)
+static bool open_output(merge_output *out, const char *old, size_t entries)
 {
-    out->text = out->end = hki_alloc(2 * strlen(old) + (new_lines + 1) * MAX_NEW_LINE);
+    const size_t bytes = 2 * strlen(old) + (entries + 3) * MAX_NEW_LINE;
+    out->text = out->end = hki_alloc(bytes + (entries + 1) * sizeof *out->present);
+    if (!out->text) return false;
+    out->present = (bool *)(out->text + bytes);
     out->newline = strstr(old, "\r\n") ? "\r\n" : "\n";
-    return out->text != NULL;
+    return true;
 }
 
 static void copy_line(merge_output *out, const hki_tuned_reader *r)
@@ -66,15 +70,11 @@ char *hki_tuned_merge_choices(const char *old, const hki_tuned_update *u)
 {
     hki_tuned_reader r = {.next = old, .machine = u->machine};
     merge_output out = {0};
-    bool *present = hki_alloc(u->n_choices + 1);
-    if (!present || !open_output(&out, old, u->n_choices + 2)) {
-        hki_free(present);
-        return NULL;
-    }
+    if (!open_output(&out, old, u->n_choices)) return NULL;
     while (hki_tuned_next(&r)) {
         if (r.kind == HKI_TUNED_CHOICE) {
             const size_t i = find_choice(u, &r.choice);
-            present[i] = true;
+            out.present[i] = true;
             if (i == u->n_choices && !r.has_comment && was_measured(u, &r.choice))
                 out.end = stpcpy(out.end, replaced);
         }
@@ -87,11 +87,10 @@ char *hki_tuned_merge_choices(const char *old, const hki_tuned_update *u)
     }
     for (size_t i = 0; i < u->n_choices; i++) {
         const hk_tool_tuned *c = &u->choices[i];
-        if (!present[i])
+        if (!out.present[i])
             add_line(&out, "%s %u %s %" PRIu64 "-%" PRIu64 " %s", c->op, c->ranks,
                      c->oversubscribed ? "shared" : "own", c->from, c->to, c->algorithm);
     }
-    hki_free(present);
     return out.text;
 }
 
@@ -106,26 +105,21 @@ char *hki_tuned_merge_links(const char *old, const hki_host_rate *links, size_t 
 {
     hki_tuned_reader r = {.next = old};
     merge_output out = {0};
-    bool *present = hki_alloc(n + 1);
-    if (!present || !open_output(&out, old, n + 1)) {
-        hki_free(present);
-        return NULL;
-    }
+    if (!open_output(&out, old, n)) return NULL;
     while (hki_tuned_next(&r)) {
-        if (r.kind == HKI_TUNED_LINK) mark_host(links, n, &r.link, present);
+        if (r.kind == HKI_TUNED_LINK) mark_host(links, n, &r.link, out.present);
         copy_line(&out, &r);
     }
     for (size_t i = 0; i < n; i++) {
         char line[MAX_NEW_LINE];
         snprintf(line, sizeof line, "%s %u", links[i].host, links[i].mb_per_s);
         /* Names come from peers: skip one that would not read back as itself. */
-        if (present[i] || !hki_tuned_rate(line, links[i].host)) continue;
+        if (out.present[i] || !hki_tuned_rate(line, links[i].host)) continue;
         if (r.links_version != HKI_LINKS_VERSION)
             add_line(&out, "# hocket links %d", HKI_LINKS_VERSION);
         r.links_version = HKI_LINKS_VERSION;
         add_line(&out, "%s", line);
-        mark_host(links, n, &links[i], present);
+        mark_host(links, n, &links[i], out.present);
     }
-    hki_free(present);
     return out.text;
 }

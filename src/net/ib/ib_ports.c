@@ -27,16 +27,6 @@ static void read_sysfs(hki_ib_port *port)
     port->distance = hki_numa_distance(HKI_NUMA_FOLDER, port->numa_node, &cpus);
 }
 
-static int grow_list(hki_ib_port **ports, size_t n, size_t more)
-{
-    hki_ib_port *grown = hki_alloc((n + more) * sizeof *grown);
-    if (!grown) return ENOMEM;
-    if (n) memcpy(grown, *ports, n * sizeof *grown);
-    hki_free(*ports);
-    *ports = grown;
-    return 0;
-}
-
 /* Appends a device's ports, and returns 0 or an errno value. */
 static int list_device(const hki_verbs *verbs, hki_ibv_device *device, hki_ib_port **ports,
                        size_t *n)
@@ -45,7 +35,10 @@ static int list_device(const hki_verbs *verbs, hki_ibv_device *device, hki_ib_po
     if (!context) return errno ? errno : EIO;
     hki_ibv_device_attr attr = {0};
     int error = verbs->query_device(context, &attr);
-    if (!error) error = grow_list(ports, *n, attr.phys_port_cnt);
+    const size_t bytes = *n * sizeof **ports;
+    hki_ib_port *grown = hki_grow(*ports, bytes, bytes + attr.phys_port_cnt * sizeof **ports);
+    if (grown) *ports = grown;
+    if (!grown && !error) error = ENOMEM;
     for (unsigned k = 1; !error && k <= attr.phys_port_cnt; k++) {
         hki_ib_port *port = *ports + *n;
         *port = (hki_ib_port){.number = (uint8_t)k};
