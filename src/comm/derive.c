@@ -22,7 +22,8 @@ static hk_status derive(hk_comm *parent, const int *ranks, uint32_t n, uint64_t 
         list[i] = (uint32_t)(parent->routes.peers[ranks[i]] - members.block->peer);
         if (ranks[i] == (int)parent->routes.shape.rank) members.rank = i;
     }
-    const hk_status status = hki_comm_create(out, parent->engine, &parent->settings, &members, error);
+    const hk_status status = hki_comm_create(out, parent->engine, &parent->settings, &members,
+                                             error);
     hki_free(list);
     if (status) return hki_error(parent, status, "%s", error);
     hki_lock_take(&parent->engine->lock);
@@ -48,7 +49,8 @@ static hk_status form(hk_comm *parent, claim *all, int color, hk_comm **out)
 {
     const uint32_t P = parent->routes.shape.ranks;
     int *members = hki_alloc(P * sizeof *members);
-    if (!members) return hki_error(parent, HK_NO_MEMORY, "out of memory for a split of %u ranks", P);
+    if (!members)
+        return hki_error(parent, HK_NO_MEMORY, "out of memory for a split of %u ranks", P);
     uint32_t n = 0;
     for (uint32_t r = 0; r < P; r++)
         if (all[r].color == color) members[n++] = (int)r;

@@ -32,7 +32,8 @@ static inline bool same_blocks(const hki_plan *a, const hki_plan *b, int buf)
     return true;
 }
 
-static inline bool same_step(const hki_plan *a, const hki_step *x, const hki_plan *b, const hki_step *y)
+static inline bool same_step(const hki_plan *a, const hki_step *x, const hki_plan *b,
+                             const hki_step *y)
 {
     const bool token = x->kind == HKI_STEP_POST || x->kind == HKI_STEP_AWAIT;
     if (x->kind != y->kind || x->scale != y->scale || x->nsrc != y->nsrc || x->nto != y->nto)

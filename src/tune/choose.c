@@ -36,7 +36,7 @@ typedef struct rule {
 /* If the rate is unknown. It is low, since too many bytes cost more than one more round. */
 #define ASSUMED_MB_PER_S 25
 #define ASSUMED_GATHER_MB_PER_S 125 /* an all_gather in one round sends no more bytes */
-#define CROSSINGS_HOSTS 256 /* the plans of more take too long to build */
+#define CROSSINGS_HOSTS 256         /* the plans of more take too long to build */
 #define BLOCK_ELEMS 65536 /* enough for every algorithm to cut a vector into all its parts */
 #define FEW_RANKS 8 /* local rules for more ranks come from the predictor, not from measurements */
 enum {

@@ -92,7 +92,8 @@ static void collect_step(play *p, uint32_t n, uint32_t c, uint32_t *last)
         hki_edges_add(&p->edges, base + g->first[r] + h->pred[k], base + n);
     for (uint32_t k = g->read_at[n]; k < g->read_at[n + 1]; k++)
         follow(p, &last[g->rank_of[g->msgs[g->reads[k]].from]], base + n);
-    if (c >= depth) hki_edges_add(&p->edges, base - depth * g->nodes + g->first[r + 1] - 1, base + n);
+    if (c >= depth)
+        hki_edges_add(&p->edges, base - depth * g->nodes + g->first[r + 1] - 1, base + n);
     if (hki_graph_step(g, n)->nto) follow(p, &last[r], base + n);
 }
 
