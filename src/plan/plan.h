@@ -54,8 +54,7 @@ typedef struct hki_step {
     uint32_t token;  /* POST, AWAIT */
     hki_slice slice; /* SEND: what; RECV, REDUCE, COPY: where to */
     uint32_t src, nsrc; /* REDUCE, COPY: plan->srcs[src .. src + nsrc) in this order */
-    uint32_t to,
-        nto; /* SEND, POST, or any step after fusing: plan->peers[to .. to + nto) get the slice */
+    uint32_t to, nto;   /* SEND, POST, any fused step: plan->peers[to .. to + nto) get the slice */
 } hki_step;
 
 typedef struct hki_blocks {
@@ -190,8 +189,7 @@ void hki_plan_fuse(hki_plan *);
  * of their own, and a result that this rank sends is rounded here too. After fusing; nothing
  * without a codec. Returns plan->status. */
 hk_status hki_plan_encode(hki_plan *);
-/* Returns where a slice is. In place, this rank's own block stands in the larger buffer: one side's
- * slices become the other's, at NCCL's offsets. */
+/* Returns where a slice is: in place, in the larger buffer, at NCCL's offsets. */
 hki_slice hki_plan_place(const hki_plan *, hki_slice);
 /* Returns the last step below `before` that writes a block, or UINT32_MAX. */
 uint32_t hki_plan_last_writer(const hki_plan *, uint8_t buf, uint32_t block, uint32_t before);
