@@ -23,6 +23,15 @@ checklist_item *checklist_add(checklist *list, const char *name, checklist_verdi
     return item;
 }
 
+void checklist_set(checklist_item *item, checklist_verdict verdict, const char *measured, ...)
+{
+    va_list args;
+    va_start(args, measured);
+    vsnprintf(item->measured, sizeof item->measured, measured, args);
+    va_end(args);
+    item->verdict = verdict;
+}
+
 void checklist_remedy(checklist_item *item, const char *format, ...)
 {
     va_list args;

@@ -32,6 +32,9 @@ typedef struct checklist {
 __attribute__((format(printf, 4, 5))) checklist_item *checklist_add(checklist *, const char *name,
                                                                     checklist_verdict,
                                                                     const char *measured, ...);
+/* Sets the verdict and the measured value of an item. */
+__attribute__((format(printf, 3, 4))) void checklist_set(checklist_item *, checklist_verdict,
+                                                         const char *measured, ...);
 __attribute__((format(printf, 2, 3))) void checklist_remedy(checklist_item *, const char *format,
                                                             ...);
 size_t checklist_problems(const checklist *);

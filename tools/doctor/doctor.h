@@ -128,6 +128,8 @@ void doctor_accept_facts(doctor_job *);
 void doctor_accept_results(const doctor_job *, doctor_result *);
 /* Returns whether any rank has an error or an unreachable peer. */
 bool doctor_failed(const doctor_job *, const doctor_result *);
+/* Returns the end of `hosts` if the host is not listed yet. */
+doctor_host *doctor_host_of(const doctor_job *, uint32_t rank);
 /* Returns the network that a host uses to reach the others, or NULL. */
 const hki_subnet *doctor_used_network(const doctor_job *, const doctor_host *);
 uint32_t doctor_slowest_mb_per_s(const doctor_job *);
@@ -160,26 +162,28 @@ bool doctor_read_sites(doctor_job *, hk_comm *);
 /* Returns false if the communicator has failed. */
 bool doctor_measure_uplinks(doctor_job *, hk_comm *);
 
-/* ---- The checks: each appends one item */
-void doctor_check_versions(const doctor_job *, checklist *);
-void doctor_check_cpu_quota(const doctor_job *, checklist *);
-void doctor_check_cpu_binding(const doctor_job *, checklist *);
-void doctor_check_cpu_load(const doctor_job *, checklist *);
-void doctor_check_numa(const doctor_job *, checklist *);
-void doctor_check_open_files(const doctor_job *, checklist *);
-void doctor_check_shared_memory(const doctor_job *, checklist *);
-void doctor_check_locked_memory(const doctor_job *, checklist *);
-void doctor_check_reachability(const doctor_job *, checklist *);
-void doctor_check_bandwidth(const doctor_job *, checklist *);
-void doctor_check_network(const doctor_job *, checklist *);
-void doctor_check_rdma(const doctor_job *, checklist *);
-void doctor_check_placement(const doctor_job *, checklist *);
-void doctor_check_cpu_limit(const doctor_job *, checklist *);
-void doctor_check_slow_start(const doctor_job *, checklist *);
-void doctor_check_sites(const doctor_job *, checklist *);
-void doctor_check_security(const doctor_job *, checklist *);
+/* ---- The checks: each fills one item */
+void doctor_check_versions(const doctor_job *, checklist_item *);
+void doctor_check_cpu_quota(const doctor_job *, checklist_item *);
+void doctor_check_cpu_binding(const doctor_job *, checklist_item *);
+void doctor_check_cpu_load(const doctor_job *, checklist_item *);
+void doctor_check_numa(const doctor_job *, checklist_item *);
+void doctor_check_open_files(const doctor_job *, checklist_item *);
+void doctor_check_shared_memory(const doctor_job *, checklist_item *);
+void doctor_check_locked_memory(const doctor_job *, checklist_item *);
+void doctor_check_reachability(const doctor_job *, checklist_item *);
+void doctor_check_bandwidth(const doctor_job *, checklist_item *);
+void doctor_check_network(const doctor_job *, checklist_item *);
+void doctor_check_rdma(const doctor_job *, checklist_item *);
+void doctor_check_placement(const doctor_job *, checklist_item *);
+void doctor_check_cpu_limit(const doctor_job *, checklist_item *);
+void doctor_check_slow_start(const doctor_job *, checklist_item *);
+void doctor_check_sites(const doctor_job *, checklist_item *);
+void doctor_check_security(const doctor_job *, checklist_item *);
 /* Appends all items. Those whose input is missing are skipped. */
 void doctor_checklist(const doctor_job *, checklist *);
+/* Skips the item, and returns true, unless several hosts have connected. */
+bool doctor_skip_unconnected(const doctor_job *, checklist_item *);
 /* Returns whether `bandwidth` has a problem that no measurement can change. */
 bool doctor_nominal_rates_differ(const doctor_job *);
 /* Returns whether the cipher may limit the job, so that a comparison without it is worthwhile. */

@@ -21,33 +21,26 @@ bool doctor_version_refused(const doctor_job *job)
     return strstr(job->error, "rendezvous version") || strstr(job->error, "uses another version");
 }
 
-void doctor_check_versions(const doctor_job *job, checklist *list)
+void doctor_check_versions(const doctor_job *job, checklist_item *item)
 {
     const doctor_version *v = job->versions;
     const uint32_t other = doctor_other_version(job);
-    if (!other) {
-        checklist_add(list, "versions", CHECKLIST_OK, "%s on every rank", v->release);
-        return;
-    }
-    checklist_item *item = checklist_add(
-        list, "versions", CHECKLIST_PROBLEM, "%s has %s (protocol %u), but %s has %s (protocol %u)",
-        doctor_rank_text(job, other).s, v[other].release, v[other].protocol,
-        doctor_rank_text(job, 0).s, v->release, v->protocol);
+    if (!other) return checklist_set(item, CHECKLIST_OK, "%s on every rank", v->release);
+    checklist_set(item, CHECKLIST_PROBLEM, "%s has %s (protocol %u), but %s has %s (protocol %u)",
+                  doctor_rank_text(job, other).s, v[other].release, v[other].protocol,
+                  doctor_rank_text(job, 0).s, v->release, v->protocol);
     checklist_remedy(item, "%s", same_release);
 }
 
 /* The hierarchical algorithms send the same bytes for any order of ranks, and all_reduce also for
  * any number per host. But in all_gather and reduce_scatter a host's link carries the blocks of
  * all ranks that are elsewhere, so the host with the fewest ranks is the slowest. */
-void doctor_check_placement(const doctor_job *job, checklist *list)
+void doctor_check_placement(const doctor_job *job, checklist_item *item)
 {
     const uint32_t ranks = job->self.ranks;
     const doctor_host *fewest = job->hosts, *most = job->hosts;
     uint32_t crossings = 0;
-    if (job->nhosts < 2) {
-        checklist_add(list, "placement", CHECKLIST_SKIPPED, "the job has one host");
-        return;
-    }
+    if (job->nhosts < 2) return checklist_set(item, CHECKLIST_SKIPPED, "the job has one host");
     for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
         if (host->ranks < fewest->ranks) fewest = host;
         if (host->ranks > most->ranks) most = host;
@@ -57,8 +50,8 @@ void doctor_check_placement(const doctor_job *job, checklist *list)
     const uint32_t even = ranks / job->nhosts;
     const double cost = (double)(ranks - fewest->ranks) / (ranks - even);
     if (cost >= 1.25) {
-        checklist_item *item = checklist_add(
-            list, "placement", CHECKLIST_PROBLEM,
+        checklist_set(
+            item, CHECKLIST_PROBLEM,
             "the host of %s has %u ranks, that of %s only %u: all_gather and reduce_scatter move "
             "%.2f times the bytes over its link",
             doctor_rank_text(job, most->leader).s, most->ranks,
@@ -69,8 +62,8 @@ void doctor_check_placement(const doctor_job *job, checklist *list)
     }
     char range[16] = "";
     if (most->ranks > fewest->ranks) snprintf(range, sizeof range, "%u to ", fewest->ranks);
-    checklist_add(list, "placement", CHECKLIST_OK, "%s%u rank%s on each of %u hosts%s", range,
-                  most->ranks, most->ranks > 1 ? "s" : "", job->nhosts,
+    checklist_set(item, CHECKLIST_OK, "%s%u rank%s on each of %u hosts%s", range, most->ranks,
+                  most->ranks > 1 ? "s" : "", job->nhosts,
                   crossings < job->nhosts ? ""
                                           : ", interleaved: large collectives do not mind, but "
                                             "sends to the next rank cross hosts");
@@ -86,7 +79,7 @@ static uint32_t blamed_rank(const doctor_job *job)
 }
 
 /* Rank 0 does not know the host of a rank that has never arrived. That rank prints it itself. */
-static void report_bootstrap(const doctor_job *job, const char *name, checklist *list)
+static void report_bootstrap(const doctor_job *job, checklist_item *item)
 {
     const uint32_t rank = job->versions ? blamed_rank(job) : 0;
     const char *remedy =
@@ -100,9 +93,8 @@ static void report_bootstrap(const doctor_job *job, const char *name, checklist 
         remedy = "correct this setting or address: docs/reference/launchers.md#bootstrap";
     if (doctor_security_remedy(job)) remedy = doctor_security_remedy(job);
     if (doctor_version_refused(job)) remedy = same_release;
-    checklist_item *item = checklist_add(
-        list, name, CHECKLIST_PROBLEM, "bootstrap failed at %s%s%s", job->error,
-        rank ? "; see " : "", rank ? doctor_rank_text(job, rank).s : "");
+    checklist_set(item, CHECKLIST_PROBLEM, "bootstrap failed at %s%s%s", job->error,
+                  rank ? "; see " : "", rank ? doctor_rank_text(job, rank).s : "");
     checklist_remedy(item, "%s", remedy);
 }
 
@@ -110,7 +102,7 @@ void doctor_checklist(const doctor_job *job, checklist *list)
 {
     static const struct {
         const char *name;
-        void (*run)(const doctor_job *, checklist *);
+        void (*run)(const doctor_job *, checklist_item *);
     } checks[] = {
         {"versions", doctor_check_versions},
         {"cpu_quota", doctor_check_cpu_quota},
@@ -134,12 +126,14 @@ void doctor_checklist(const doctor_job *job, checklist *list)
                          : doctor_security_remedy(job) ? "security"
                                                        : "reachability";
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
-        if (*job->error && !strcmp(checks[i].name, failed))
-            report_bootstrap(job, failed, list);
+        checklist_item *item = &list->items[list->n++];
+        *item = (checklist_item){.name = checks[i].name};
+        if (*job->error && !strcmp(item->name, failed))
+            report_bootstrap(job, item);
         else if (i ? job->nhosts > 0 : job->versions != NULL)
-            checks[i].run(job, list);
+            checks[i].run(job, item);
         else
-            checklist_add(list, checks[i].name, CHECKLIST_SKIPPED, "%s",
+            checklist_set(item, CHECKLIST_SKIPPED, "%s",
                           *job->error ? "bootstrap failed" : "the versions differ");
     }
 }

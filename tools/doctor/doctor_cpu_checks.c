@@ -31,7 +31,7 @@ static doctor_text demand_text(const cpu_demand *d)
     return text;
 }
 
-void doctor_check_cpu_quota(const doctor_job *job, checklist *list)
+void doctor_check_cpu_quota(const doctor_job *job, checklist_item *item)
 {
     cpu_demand worst = {0};
     for (uint32_t r = 0; r < job->self.ranks; r++) {
@@ -45,15 +45,11 @@ void doctor_check_cpu_quota(const doctor_job *job, checklist *list)
         }
         keep_worst(&worst, &d);
     }
-    if (!worst.ranks) {
-        checklist_add(list, "cpu_quota", CHECKLIST_OK, "no cgroup quota");
-        return;
-    }
+    if (!worst.ranks) return checklist_set(item, CHECKLIST_OK, "no cgroup quota");
     const bool throttled = worst.threads > worst.cpus;
-    checklist_item *item = checklist_add(
-        list, "cpu_quota", throttled ? CHECKLIST_PROBLEM : CHECKLIST_OK,
-        "the cgroup of %s has a quota of %g CPUs for %s", doctor_rank_text(job, worst.rank).s,
-        worst.cpus, demand_text(&worst).s);
+    checklist_set(item, throttled ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+                  "the cgroup of %s has a quota of %g CPUs for %s",
+                  doctor_rank_text(job, worst.rank).s, worst.cpus, demand_text(&worst).s);
     if (throttled)
         checklist_remedy(item,
                          "a throttled rank stalls all others. Raise the quota to %.0f (Docker: "
@@ -105,7 +101,7 @@ static void find_contention(const doctor_job *job, cpu_demand *cpus, cpu_demand 
 
 /* Reports two ranks that have cores in common, although their host has one for each rank. If the
  * CPUs of one include those of the other, the scheduler can keep them apart. */
-static checklist_item *report_shared_cores(const doctor_job *job, checklist *list)
+static bool report_shared_cores(const doctor_job *job, checklist_item *item)
 {
     for (uint32_t r = 0; r < job->self.ranks; r++) {
         const doctor_facts *a = &job->facts[r];
@@ -118,41 +114,36 @@ static checklist_item *report_shared_cores(const doctor_job *job, checklist *lis
             CPU_AND(&cores, &a->cores, &b->cores);
             const int n = CPU_COUNT(&cores);
             if (!n || CPU_EQUAL(&cpus, &a->cpus) || CPU_EQUAL(&cpus, &b->cpus)) continue;
-            return checklist_add(list, "cpu_binding", CHECKLIST_PROBLEM,
-                                 "%s and rank %u share %d core%s (%s)", doctor_rank_text(job, r).s,
-                                 q, n, n > 1 ? "s" : "", doctor_cpus_text(&cores).s);
+            checklist_set(item, CHECKLIST_PROBLEM, "%s and rank %u share %d core%s (%s)",
+                          doctor_rank_text(job, r).s, q, n, n > 1 ? "s" : "",
+                          doctor_cpus_text(&cores).s);
+            return true;
         }
     }
-    return NULL;
+    return false;
 }
 
-void doctor_check_cpu_binding(const doctor_job *job, checklist *list)
+void doctor_check_cpu_binding(const doctor_job *job, checklist_item *item)
 {
     static const char bind[] = "bind each rank to cores of its own (hocket run does; mpirun "
                                "--bind-to core; srun --cpu-bind=cores)";
     cpu_demand cpus = {0}, cores = {0};
     find_contention(job, &cpus, &cores);
-    if (!cpus.ranks) {
-        checklist_add(list, "cpu_binding", CHECKLIST_SKIPPED, "the CPU affinity cannot be read");
-        return;
-    }
+    if (!cpus.ranks)
+        return checklist_set(item, CHECKLIST_SKIPPED, "the CPU affinity cannot be read");
     const bool oversubscribed = cpus.threads > cpus.cpus;
-    checklist_item *item = NULL;
-    if (!oversubscribed && cores.threads > cores.cpus)
-        item = checklist_add(list, "cpu_binding", CHECKLIST_PROBLEM,
-                             "%s is one of %u ranks on the hardware threads of %.0f of %u cores",
-                             doctor_rank_text(job, cores.rank).s, cores.ranks, cores.cpus,
-                             job->facts[cores.rank].online_cores);
-    else if (!oversubscribed)
-        item = report_shared_cores(job, list);
-    if (item) {
-        checklist_remedy(item, "%s; `hocket topo` shows which CPUs share a core", bind);
-        return;
-    }
-    item = checklist_add(list, "cpu_binding", oversubscribed ? CHECKLIST_PROBLEM : CHECKLIST_OK,
-                         "%s%s on %.0f CPU%s (%s) at %s", oversubscribed ? "" : "at most ",
-                         demand_text(&cpus).s, cpus.cpus, cpus.cpus > 1 ? "s" : "",
-                         doctor_cpus_text(&cpus.set).s, doctor_rank_text(job, cpus.rank).s);
+    const bool lacks_cores = !oversubscribed && cores.threads > cores.cpus;
+    if (lacks_cores)
+        checklist_set(item, CHECKLIST_PROBLEM,
+                      "%s is one of %u ranks on the hardware threads of %.0f of %u cores",
+                      doctor_rank_text(job, cores.rank).s, cores.ranks, cores.cpus,
+                      job->facts[cores.rank].online_cores);
+    if (lacks_cores || (!oversubscribed && report_shared_cores(job, item)))
+        return checklist_remedy(item, "%s; `hocket topo` shows which CPUs share a core", bind);
+    checklist_set(item, oversubscribed ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+                  "%s%s on %.0f CPU%s (%s) at %s", oversubscribed ? "" : "at most ",
+                  demand_text(&cpus).s, cpus.cpus, cpus.cpus > 1 ? "s" : "",
+                  doctor_cpus_text(&cpus.set).s, doctor_rank_text(job, cpus.rank).s);
     if (!oversubscribed) return;
     if (cpus.ranks <= cpus.cpus)
         checklist_remedy(item, "set OMP_NUM_THREADS=%u, or give the ranks more CPUs",
@@ -177,7 +168,7 @@ static uint64_t nodes_of_machine(const doctor_job *job, uint32_t r)
 }
 
 /* Reports a host whose ranks are all on other nodes than its fast NIC. */
-static bool report_distant_nic(const doctor_job *job, const doctor_host *host, checklist *list)
+static bool report_distant_nic(const doctor_job *job, const doctor_host *host, checklist_item *item)
 {
     const doctor_facts *leader = &job->facts[host->leader];
     const hki_subnet *used = doctor_used_network(job, host);
@@ -191,16 +182,16 @@ static bool report_distant_nic(const doctor_job *job, const doctor_host *host, c
     if (!nodes || nic.mb_per_s < FAST_LINK_MB_PER_S || nic.numa_node < 0 || nic.numa_node > 63 ||
         nodes >> nic.numa_node & 1)
         return false;
-    checklist_item *item = checklist_add(list, "numa", CHECKLIST_PROBLEM,
-                                         "%s (%s) is on NUMA node %d, but %s and its local peers "
-                                         "are not",
-                                         nic.name, doctor_rate_text(nic.mb_per_s).s, nic.numa_node,
-                                         doctor_rank_text(job, host->leader).s);
+    checklist_set(item, CHECKLIST_PROBLEM,
+                  "%s (%s) is on NUMA node %d, but %s and its local peers "
+                  "are not",
+                  nic.name, doctor_rate_text(nic.mb_per_s).s, nic.numa_node,
+                  doctor_rank_text(job, host->leader).s);
     checklist_remedy(item, "start the ranks there: numactl --cpunodebind=%d", nic.numa_node);
     return true;
 }
 
-void doctor_check_numa(const doctor_job *job, checklist *list)
+void doctor_check_numa(const doctor_job *job, checklist_item *item)
 {
     int widest = 0;
     for (uint32_t r = 0; r < job->self.ranks; r++) {
@@ -209,20 +200,19 @@ void doctor_check_numa(const doctor_job *job, checklist *list)
         /* With fewer ranks than nodes, a rank needs several to use all CPUs. */
         const int in_use = __builtin_popcountll(nodes_of_machine(job, r));
         if (nodes < 2 || demand_at(job, r, false, true).ranks < (uint32_t)in_use) continue;
-        checklist_item *item = checklist_add(
-            list, "numa", CHECKLIST_PROBLEM, "%s can move between %d NUMA nodes (CPUs %s)",
-            doctor_rank_text(job, r).s, nodes, doctor_cpus_text(&job->facts[r].cpus).s);
+        checklist_set(item, CHECKLIST_PROBLEM, "%s can move between %d NUMA nodes (CPUs %s)",
+                      doctor_rank_text(job, r).s, nodes, doctor_cpus_text(&job->facts[r].cpus).s);
         checklist_remedy(item, "its memory stays behind. Bind each rank to one node (numactl "
                                "--cpunodebind; mpirun --bind-to numa; srun --cpu-bind=ldoms)");
         return;
     }
     for (uint32_t h = 0; job->nhosts > 1 && h < job->nhosts; h++)
-        if (report_distant_nic(job, &job->hosts[h], list)) return;
+        if (report_distant_nic(job, &job->hosts[h], item)) return;
     if (widest)
-        checklist_add(list, "numa", CHECKLIST_OK, "a rank runs on at most %d NUMA node%s", widest,
+        checklist_set(item, CHECKLIST_OK, "a rank runs on at most %d NUMA node%s", widest,
                       widest > 1 ? "s; its host has fewer ranks than nodes" : "");
     else
-        checklist_add(list, "numa", CHECKLIST_SKIPPED, "the kernel lists no NUMA nodes");
+        checklist_set(item, CHECKLIST_SKIPPED, "the kernel lists no NUMA nodes");
 }
 
 /* One thread of a rank with several may have found a free CPU, while the others would not. */
@@ -234,21 +224,18 @@ static bool is_slowed(const doctor_facts *f)
            (f->threads > 1 && free_cpus < 0.75 * f->threads);
 }
 
-void doctor_check_cpu_load(const doctor_job *job, checklist *list)
+void doctor_check_cpu_load(const doctor_job *job, checklist_item *item)
 {
     const doctor_facts *worst = NULL;
     for (const doctor_facts *f = job->facts; f < job->facts + job->self.ranks; f++)
         if (f->busy_percent <= 100 && (!worst || 100 * is_slowed(f) + f->busy_percent >
                                                      100 * is_slowed(worst) + worst->busy_percent))
             worst = f;
-    if (!worst) {
-        checklist_add(list, "cpu_load", CHECKLIST_SKIPPED, "/proc/stat does not show the CPUs");
-        return;
-    }
-    checklist_item *item = checklist_add(
-        list, "cpu_load", is_slowed(worst) ? CHECKLIST_PROBLEM : CHECKLIST_OK,
-        "other programs use %u %% of the CPUs (%s) of %s", worst->busy_percent,
-        doctor_cpus_text(&worst->cpus).s, doctor_rank_text(job, (uint32_t)(worst - job->facts)).s);
+    if (!worst) return checklist_set(item, CHECKLIST_SKIPPED, "/proc/stat does not show the CPUs");
+    checklist_set(item, is_slowed(worst) ? CHECKLIST_PROBLEM : CHECKLIST_OK,
+                  "other programs use %u %% of the CPUs (%s) of %s", worst->busy_percent,
+                  doctor_cpus_text(&worst->cpus).s,
+                  doctor_rank_text(job, (uint32_t)(worst - job->facts)).s);
     if (is_slowed(worst))
         checklist_remedy(item, "a rank that waits for a CPU stalls all others. Find the programs "
                                "with `top` on that host, or give the job CPUs of its own");

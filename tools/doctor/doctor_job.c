@@ -27,12 +27,10 @@ void doctor_accept_facts(doctor_job *job)
             TERMINATE(n->address);
             TERMINATE(n->subnet);
         }
-        uint32_t h = 0;
-        while (h < job->nhosts &&
-               job->facts[job->hosts[h].leader].process.host != facts->process.host)
-            h++;
-        if (h == job->nhosts) job->hosts[job->nhosts++] = (doctor_host){.leader = r};
-        job->hosts[h].ranks++;
+        doctor_host *host = doctor_host_of(job, r);
+        if (host == job->hosts + job->nhosts)
+            job->hosts[job->nhosts++] = (doctor_host){.leader = r};
+        host->ranks++;
     }
 }
 
@@ -54,6 +52,15 @@ bool doctor_failed(const doctor_job *job, const doctor_result *results)
     for (uint32_t r = 0; r < job->self.ranks; r++)
         if (*results[r].error || results[r].unreachable) return true;
     return false;
+}
+
+doctor_host *doctor_host_of(const doctor_job *job, uint32_t rank)
+{
+    doctor_host *host = job->hosts;
+    while (host < job->hosts + job->nhosts &&
+           job->facts[host->leader].process.host != job->facts[rank].process.host)
+        host++;
+    return host;
 }
 
 const hki_subnet *doctor_used_network(const doctor_job *job, const doctor_host *host)

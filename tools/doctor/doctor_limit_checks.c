@@ -16,21 +16,14 @@ enum {
     PINNED_MIB_PER_PEER = 3
 };
 
-static uint32_t host_ranks(const doctor_job *job, uint32_t rank)
-{
-    const doctor_host *host = job->hosts;
-    while (job->facts[host->leader].process.host != job->facts[rank].process.host)
-        host++;
-    return host->ranks;
-}
-
 /* Returns how many ranks it reaches by TCP or RDMA. */
 static uint32_t remote_ranks(const doctor_job *job, uint32_t rank)
 {
     const uint32_t shared = job->results[rank].routes.shared_ranks, ranks = job->self.ranks;
     if (shared && shared <= ranks) return ranks - shared;
-    return job->nhosts == 1 && job->facts[rank].process.rdma ? ranks - 1
-                                                             : ranks - host_ranks(job, rank);
+    return job->nhosts == 1 && job->facts[rank].process.rdma
+               ? ranks - 1
+               : ranks - doctor_host_of(job, rank)->ranks;
 }
 
 /* The rank that has the least of what it needs. */
@@ -50,7 +43,7 @@ static checklist_verdict verdict_of(const limit_margin *m)
     return m->limit < m->needed ? CHECKLIST_PROBLEM : CHECKLIST_OK;
 }
 
-void doctor_check_open_files(const doctor_job *job, checklist *list)
+void doctor_check_open_files(const doctor_job *job, checklist_item *item)
 {
     limit_margin m = {0};
     for (uint32_t r = 0; r < job->self.ranks; r++) {
@@ -59,9 +52,8 @@ void doctor_check_open_files(const doctor_job *job, checklist *list)
                       PROGRAM_FILES + FILES_PER_LOCAL_RANK * local +
                           FILES_PER_REMOTE_RANK * remote);
     }
-    checklist_item *item = checklist_add(list, "open_files", verdict_of(&m),
-                                         "%s may open %" PRIu64 " files, and needs up to %" PRIu64,
-                                         doctor_rank_text(job, m.rank).s, m.limit, m.needed);
+    checklist_set(item, verdict_of(&m), "%s may open %" PRIu64 " files, and needs up to %" PRIu64,
+                  doctor_rank_text(job, m.rank).s, m.limit, m.needed);
     if (item->verdict == CHECKLIST_PROBLEM)
         checklist_remedy(item,
                          "raise the hard limit, `ulimit -Hn`, to at least %" PRIu64
@@ -71,14 +63,14 @@ void doctor_check_open_files(const doctor_job *job, checklist *list)
 
 /* Reports a host whose ranks use the network among themselves. With RDMA on a single host, that is
  * what the user has asked for. */
-static bool report_unshared(const doctor_job *job, checklist *list)
+static bool report_unshared(const doctor_job *job, checklist_item *item)
 {
     for (const doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
         const uint32_t shared = job->results[host->leader].routes.shared_ranks;
         if (!shared || shared >= host->ranks) continue;
         if (job->nhosts == 1 && job->facts->process.rdma) continue;
-        checklist_item *item = checklist_add(
-            list, "shared_memory", CHECKLIST_PROBLEM,
+        checklist_set(
+            item, CHECKLIST_PROBLEM,
             "%s and the other %u of its host do not share memory, and use the network instead",
             doctor_rank_text(job, host->leader).s, host->ranks - 1);
         checklist_remedy(item, "unset HOCKET_TRANSPORT=tcp. Otherwise HOCKET_DEBUG=INFO "
@@ -88,20 +80,19 @@ static bool report_unshared(const doctor_job *job, checklist *list)
     return false;
 }
 
-void doctor_check_shared_memory(const doctor_job *job, checklist *list)
+void doctor_check_shared_memory(const doctor_job *job, checklist_item *item)
 {
     limit_margin m = {0};
     for (uint32_t r = 0; r < job->self.ranks; r++) {
-        const bool mixed = job->nhosts > 1 && host_ranks(job, r) > 1;
+        const bool mixed = job->nhosts > 1 && doctor_host_of(job, r)->ranks > 1;
         keep_tightest(&m, r, job->facts[r].process.segment_bytes >> 20,
                       (uint64_t)COMMUNICATORS *
                           (mixed ? MIXED_COMMUNICATOR_MIB : COMMUNICATOR_MIB));
     }
-    if (verdict_of(&m) == CHECKLIST_OK && report_unshared(job, list)) return;
-    checklist_item *item = checklist_add(
-        list, "shared_memory", verdict_of(&m),
-        "%s may share %" PRIu64 " MiB; %d communicators need %" PRIu64 " MiB",
-        doctor_rank_text(job, m.rank).s, m.limit, COMMUNICATORS, m.needed);
+    if (verdict_of(&m) == CHECKLIST_OK && report_unshared(job, item)) return;
+    checklist_set(item, verdict_of(&m),
+                  "%s may share %" PRIu64 " MiB; %d communicators need %" PRIu64 " MiB",
+                  doctor_rank_text(job, m.rank).s, m.limit, COMMUNICATORS, m.needed);
     if (item->verdict == CHECKLIST_OK) return;
     const doctor_facts *facts = &job->facts[m.rank];
     const bool file = facts->file_bytes < facts->address_bytes / SEGMENTS_IN_ADDRESS_SPACE;
@@ -110,24 +101,19 @@ void doctor_check_shared_memory(const doctor_job *job, checklist *list)
                      (m.needed << 10) * (file ? 1 : SEGMENTS_IN_ADDRESS_SPACE));
 }
 
-void doctor_check_locked_memory(const doctor_job *job, checklist *list)
+void doctor_check_locked_memory(const doctor_job *job, checklist_item *item)
 {
     limit_margin m = {0};
-    if (!job->facts->process.rdma) {
-        checklist_add(list, "locked_memory", CHECKLIST_SKIPPED, "only RDMA pins memory");
-        return;
-    }
+    if (!job->facts->process.rdma)
+        return checklist_set(item, CHECKLIST_SKIPPED, "only RDMA pins memory");
     for (uint32_t r = 0; r < job->self.ranks; r++)
         keep_tightest(&m, r, job->facts[r].locked_bytes >> 20,
                       (uint64_t)COMMUNICATORS * PINNED_MIB_PER_PEER * remote_ranks(job, r));
-    if (job->facts[m.rank].locked_bytes == UINT64_MAX) {
-        checklist_add(list, "locked_memory", CHECKLIST_OK, "unlimited");
-        return;
-    }
-    checklist_item *item = checklist_add(
-        list, "locked_memory", verdict_of(&m),
-        "%s may pin %" PRIu64 " MiB; %d communicators need up to %" PRIu64 " MiB",
-        doctor_rank_text(job, m.rank).s, m.limit, COMMUNICATORS, m.needed);
+    if (job->facts[m.rank].locked_bytes == UINT64_MAX)
+        return checklist_set(item, CHECKLIST_OK, "unlimited");
+    checklist_set(item, verdict_of(&m),
+                  "%s may pin %" PRIu64 " MiB; %d communicators need up to %" PRIu64 " MiB",
+                  doctor_rank_text(job, m.rank).s, m.limit, COMMUNICATORS, m.needed);
     if (item->verdict == CHECKLIST_PROBLEM)
         checklist_remedy(item, "set `ulimit -l unlimited` (Docker: --ulimit memlock=-1)");
 }

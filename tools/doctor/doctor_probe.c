@@ -124,9 +124,7 @@ static void reduce(const doctor_job *job, hk_comm *comm, doctor_result *own)
 
 static bool leads_host(const doctor_job *job)
 {
-    for (uint32_t h = 0; h < job->nhosts; h++)
-        if (job->hosts[h].leader == job->self.rank) return true;
-    return false;
+    return doctor_host_of(job, job->self.rank)->leader == job->self.rank;
 }
 
 static void read_failed_dial(hk_comm *comm, doctor_result *own)
@@ -257,11 +255,6 @@ static bool is_alternative(const doctor_job *job, int i)
     return true;
 }
 
-static void use_subnet(const hki_subnet *network)
-{
-    setenv("HOCKET_SOCKET_IFNAME", network->subnet, 1);
-}
-
 /* Measures instead of trusting nominal rates, which virtual interfaces do not have. */
 static void measure_other_networks(doctor_job *job)
 {
@@ -269,7 +262,7 @@ static void measure_other_networks(doctor_job *job)
     for (int i = 0; i < DOCTOR_NETWORKS && job->other_networks < OTHER_NETWORKS; i++) {
         if (*job->error || !is_alternative(job, i)) continue;
         job->other_networks++;
-        use_subnet(&job->facts[0].networks[i]);
+        setenv("HOCKET_SOCKET_IFNAME", job->facts[0].networks[i].subnet, 1);
         const uint32_t rate = connects(job, OTHER_CONNECT_US, all) ? measure(job, false) : 0;
         if (rate <= job->fastest_mb_per_s) continue;
         job->fastest = &job->facts[0].networks[i];
@@ -279,13 +272,14 @@ static void measure_other_networks(doctor_job *job)
 }
 
 /* Asks a check as if the hosts were idle, so that a disturbed probe is repeated too. */
-static bool finds_problem(const doctor_job *job, void (*check)(const doctor_job *, checklist *))
+static bool finds_problem(const doctor_job *job,
+                          void (*check)(const doctor_job *, checklist_item *))
 {
-    checklist list = {0};
+    checklist_item item = {0};
     doctor_job idle = *job;
     idle.cpu_wait_percent = 0;
-    check(&idle, &list);
-    return checklist_problems(&list) > 0;
+    check(&idle, &item);
+    return item.verdict == CHECKLIST_PROBLEM;
 }
 
 /* The slowest link sets the size of a probe, so those of the others are short and often too low. */
@@ -312,7 +306,7 @@ static void confirm_problems(doctor_job *job, const char *user_filter)
         const bool repeated = (other_is_faster || slow) && rate >= 0.9 * known;
         confirmed = rate > 1.1 * known ? 0 : confirmed + repeated;
         if (!other_is_faster || i > CONFIRMATIONS) continue;
-        use_subnet(job->fastest);
+        setenv("HOCKET_SOCKET_IFNAME", job->fastest->subnet, 1);
         job->fastest_mb_per_s = (uint32_t)hki_min(job->fastest_mb_per_s, measure(job, false));
     }
 }

@@ -33,7 +33,7 @@ const char *doctor_security_remedy(const doctor_job *job)
     return NULL;
 }
 
-static void report_cipher(const doctor_job *job, checklist *list)
+static void report_cipher(const doctor_job *job, checklist_item *item)
 {
     const bool limits = doctor_encryption_limits(job);
     char cost[CHECKLIST_TEXT] = "";
@@ -43,10 +43,10 @@ static void report_cipher(const doctor_job *job, checklist *list)
                  limits ? "limits" : "does not limit", doctor_rank_text(job, job->busiest.rank).s,
                  doctor_rate_text(job->encrypted_mb_per_s).s,
                  doctor_rate_text(job->plaintext_mb_per_s).s);
-    checklist_item *item = checklist_add(
-        list, "security", CHECKLIST_OK,
-        "HOCKET_SECURITY=%s: ranks are authenticated, and TCP is encrypted with %s%s%s",
-        job->self.security, job->cipher, job->self.rdma ? "; RDMA is not encrypted" : "", cost);
+    checklist_set(item, CHECKLIST_OK,
+                  "HOCKET_SECURITY=%s: ranks are authenticated, and TCP is encrypted with %s%s%s",
+                  job->self.security, job->cipher, job->self.rdma ? "; RDMA is not encrypted" : "",
+                  cost);
     if (limits)
         checklist_remedy(item,
                          "encrypt on more CPUs, with more ranks per host or HOCKET_THREADS. On "
@@ -54,17 +54,14 @@ static void report_cipher(const doctor_job *job, checklist *list)
 }
 
 /* A level is the user's choice, so neither its cost nor its risk counts as a problem. */
-void doctor_check_security(const doctor_job *job, checklist *list)
+void doctor_check_security(const doctor_job *job, checklist_item *item)
 {
     const char *level = job->self.security;
     if (job->cipher)
-        report_cipher(job, list);
-    else if (job->nhosts == 1 || doctor_failed(job, job->results))
-        checklist_add(list, "security", CHECKLIST_SKIPPED, "%s",
-                      job->nhosts == 1 ? "the job has one host" : "the hosts are not connected");
-    else
-        checklist_add(list, "security", CHECKLIST_OK,
-                      "HOCKET_SECURITY=%s: %s, and traffic is not encrypted", level,
+        report_cipher(job, item);
+    else if (!doctor_skip_unconnected(job, item))
+        checklist_set(item, CHECKLIST_OK, "HOCKET_SECURITY=%s: %s, and traffic is not encrypted",
+                      level,
                       strcmp(level, "off") != 0 ? "ranks are authenticated"
                                                 : "any process that reaches the job can join it");
 }
