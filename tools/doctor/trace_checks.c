@@ -3,9 +3,6 @@
  * docs/reference/metrics.md describes the checks. */
 #include "doctor/trace_checks.h"
 
-#include "doctor/trace_checks_replay.h"
-#include "doctor/trace_checks_settings.h"
-
 #include <math.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,10 @@
-/* SPDX-License-Identifier: Apache-2.0 */
-#include "doctor/trace_checks_network.h"
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * The cost of a collective: latency + traffic / bandwidth, both fitted to a trace. *Traffic* is the
+ * bytes that the busiest host sends to other hosts, or on one host those of the busiest rank. It
+ * comes from the plans of the algorithm. If uplinks limit the job, it is the bytes that the busiest
+ * site sends to other sites. */
+#include "doctor/trace_checks.h"
 
 #include "inspect/plans.h"
 

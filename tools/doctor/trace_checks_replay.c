@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
+ * Predicts what a change gains, by replaying the sampled steps with and without it.
  *
  * The replay has one program and one link. The program computes for the recorded time between two
  * collectives; the link transfers one collective at a time. The CPU time of a transfer is not
  * hidden by overlap. */
-#include "doctor/trace_checks_replay.h"
+#include "doctor/trace_checks.h"
 
 #include <math.h>
 #include <stdlib.h>

@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
+ * Checks the settings of a PyTorch program against the traced phases of its steps.
  *
  * Remedies overlap: a fused optimizer also saves the page faults that an allocator setting would.
  * So the step is predicted for each set of remedies, and the fastest set is advised in which every
  * member is worthwhile. bench/training/steps measures the predictions. */
-#include "doctor/trace_checks_settings.h"
+#include "doctor/trace_checks.h"
 
 #include <math.h>
 #include <stdlib.h>

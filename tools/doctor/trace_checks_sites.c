@@ -1,9 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
+ * The sites of a traced job, and the check of how its subgroups are placed on them.
  *
  * A job divides its ranks into *peer groups*, such as all tensor-parallel pairs: disjoint subgroups
  * of one size and similar traffic. They span sites needlessly if the sites have room for more of
  * them, without splitting a group that is within a site now and has comparable traffic. */
-#include "doctor/trace_checks_sites.h"
+#include "doctor/trace_checks.h"
 
 #include <math.h>
 #include <stdlib.h>

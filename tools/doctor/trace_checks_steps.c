@@ -1,10 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
+ * Finds the training steps of a trace in the collectives of its busiest communicator.
  *
  * Steps are found among the *markers*: the large reductions of floats, or all collectives if there
  * are too few of those. The markers are split at each occurrence of one signature. If most pieces
  * are equal, that piece is the cycle; start-up, logging and evaluation do not match it. A step ends
  * where the cycle has its longest pause. */
-#include "doctor/trace_checks_steps.h"
+#include "doctor/trace_checks.h"
 
 #include <math.h>
 #include <stdlib.h>

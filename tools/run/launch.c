@@ -2,7 +2,6 @@
  * The life of a job: one loop over signals, output and time limits. */
 #include "launch.h"
 
-#include "launch_clock.h"
 #include "common/output.h"
 
 #include <errno.h>

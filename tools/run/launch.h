@@ -10,7 +10,6 @@
 
 #include "common/tool.h"
 #include "engine/launcher.h"
-#include "launch_cpus.h"
 #include "why/job.h"
 
 #include <limits.h>
@@ -50,6 +49,8 @@ char *launch_self(void);
 int launch_command(int ranks, const char *option, int argc, char **argv);
 
 /* ---- Between the parts of the launcher */
+
+typedef struct launch_cpus launch_cpus;
 
 typedef struct launch_line {
     int fd;
@@ -140,5 +141,21 @@ bool launch_status_is_stopped(const launch_job *, int i);
 flight_job launch_flight_read(const launch_job *);
 /* launch_status.c */
 void launch_status_print(const launch_job *, FILE *);
+
+/* launch_clock.c: the clock of the timeout and the grace periods. It skips time in which the
+ * launcher was suspended. Only the main thread may use it. */
+/* Starts the clock and blocks SIGCONT, which the clock consumes. */
+void launch_clock_start(void);
+uint64_t launch_clock_us(void);
+/* Calls poll(2). May return before the timeout. */
+int launch_clock_poll(struct pollfd *fds, nfds_t count, int timeout_ms);
+
+/* launch_cpus.c: divides the allowed CPUs among the ranks of this machine. */
+/* The caller frees the result with free(). */
+launch_cpus *launch_cpus_new(int ranks, bool bound);
+/* Returns how many compute threads each rank should run. */
+int launch_cpus_threads(const launch_cpus *);
+/* Binds the calling process to the CPUs of a rank, if ranks are bound and the kernel allows it. */
+void launch_cpus_bind(const launch_cpus *, int rank);
 
 #endif

@@ -3,9 +3,7 @@
  * A process cannot ask how long it was suspended. So the launcher reads the time once a tick, and
  * counts at most one tick for an interval that ends with SIGCONT or with a poll that overslept.
  * The latter covers the cgroup freezer and debuggers, which send no signal. */
-#include "launch_clock.h"
-
-#include "common/tool.h"
+#include "launch.h"
 
 #include <signal.h>
 

@@ -3,9 +3,8 @@
  * Sorts the allowed CPUs by topology, and cuts them into slots of whole cores. At each level, a
  * slot either lies within one group or consists of whole groups. Slots are as large as they can be
  * while every rank gets one, because the rank with the fewest cores delays all others. */
-#include "launch_cpus.h"
+#include "launch.h"
 
-#include "common/tool.h"
 #include "os/topology.h"
 
 #include <sched.h>

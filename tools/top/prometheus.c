@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "top/prometheus.h"
+#include "top/top.h"
 
 #include <string.h>
 

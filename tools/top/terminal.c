@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "top/terminal.h"
+#include "top/top.h"
 
 #include <poll.h>
 #include <signal.h>

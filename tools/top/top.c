@@ -1,8 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket top: shows what the ranks of the user's running jobs are doing. */
 #include "common/output.h"
-#include "top/prometheus.h"
-#include "top/terminal.h"
+#include "top/top.h"
 
 #include <stdlib.h>
 #include <string.h>

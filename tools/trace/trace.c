@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket trace: reports what the ranks did when, from the files that HOCKET_TRACE has written. */
-#include "trace_page.h"
+#include "trace_analysis.h"
 
 #include "common/output.h"
 

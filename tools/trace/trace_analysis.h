@@ -4,11 +4,83 @@
 #ifndef HOCKET_TRACE_ANALYSIS_H
 #define HOCKET_TRACE_ANALYSIS_H
 
-#include "trace_training.h"
+#include "trace.h"
 
 #define TRACE_NO_PEER UINT32_MAX
 #define TRACE_NOTES 11
 #define TRACE_SENTENCE 256
+
+/* ---- Training steps, from the phases and counters that the PyTorch backend traces */
+
+/* What the user sees. The parts add up to the step. */
+typedef enum step_part {
+    PART_INPUT,
+    PART_COMPUTE,
+    PART_OPTIMIZER,
+    PART_COPIES,
+    PART_TRANSFER,
+    PART_WAIT,
+    PART_OTHER,
+    STEP_PARTS
+} step_part;
+
+/* What the backend traces. Communication can occur in any phase. */
+enum {
+    PHASE_OTHER,
+    PHASE_INPUT,
+    PHASE_LOADER,
+    PHASE_WORKERS,
+    PHASE_COMPUTE,
+    PHASE_OPTIMIZER,
+    PHASE_ZERO_GRAD,
+    PHASE_TO_BUCKET,
+    PHASE_FROM_BUCKET,
+    PHASE_FSDP_FORWARD,
+    PHASE_FSDP_BACKWARD,
+    PHASE_FSDP_REDUCE,
+    STEP_PHASES
+};
+
+enum {
+    COUNTER_STEP,
+    COUNTER_GC_NS,
+    COUNTER_FULL_GC_NS,
+    COUNTER_GC_FROZEN,
+    COUNTER_THREADS,
+    COUNTER_CPUS,    /* by affinity and quota */
+    COUNTER_CORES,   /* by affinity */
+    COUNTER_CPU_SET, /* a hash of the affinity */
+    COUNTER_DEFAULT_MALLOC,
+    COUNTER_AVAILABLE_BYTES,
+    COUNTER_PARAMETERS,
+    COUNTER_PARAMETER_BYTES, /* of the trainable ones, before any sharding */
+    COUNTER_LARGEST_BYTES,
+    COUNTER_UNFUSED_BYTES,
+    COUNTER_SHARDABLE,
+    COUNTER_NOT_FULLY_SHARDED, /* FSDP2 does not shard every parameter over all ranks */
+    COUNTER_COULD_OVERLAP,     /* HOCKET_OPTIMIZE=overlap is available, but off */
+    STEP_COUNTERS
+};
+
+typedef struct step_phase {
+    double own_ns, transfer_ns, wait_ns;   /* they add up to its time */
+    double cpu_ns;                         /* of the program's thread */
+    double fault_ns;                       /* part of own_ns and transfer_ns */
+    double operation_bytes, largest_bytes; /* of the collectives that it issued */
+} step_phase;
+
+/* Of one rank, or the mean of the ranks that have steps. All doubles are means per step. */
+typedef struct trace_training {
+    size_t steps; /* 0: none were traced */
+    uint64_t from_ns, to_ns;
+    double step_ns, part_ns[STEP_PARTS];
+    double fault_ns, gc_ns, full_gc_ns; /* included in the parts */
+    double buckets;                     /* all_reduces issued in forward and backward */
+    step_phase phases[STEP_PHASES];
+    uint64_t counters[STEP_COUNTERS]; /* the last values; in a mean, those of the first rank */
+} trace_training;
+
+/* ---- Figures */
 
 typedef struct trace_interval {
     uint64_t from, to;
@@ -88,5 +160,21 @@ void trace_find_exposed(const trace_use *events, size_t n, uint32_t main_thread,
 size_t trace_ddp_repeats(const trace_rank *, uint64_t bytes);
 /* Fills the waits of each rank, their figures, the matrix and `unmatched`. Needs `exposed`. */
 void trace_find_waits(const trace_job *, trace_analysis *);
+
+extern const char *const step_part_names[STEP_PARTS];
+
+/* Returns the PHASE_* of a phase event. */
+int trace_phase_of(const hk_tool_event *);
+/* Fills steps, from_ns, to_ns, step_ns and what the counters give. */
+void trace_training_find(const trace_job *, uint32_t owner, trace_training *);
+/* Fills the rest for each rank, and their mean. Needs the exposed time and the waits. */
+void trace_training_divide(const trace_job *, trace_analysis *);
+
+/* ---- The page of `hocket trace --html` */
+
+/* Writes the page. The caller checks the stream for errors. */
+void trace_write_page(const trace_job *, const trace_analysis *, const trace_options *, FILE *to);
+/* Writes the timeline as a JSON object of bounded size, with `group` ranks in each row. */
+void trace_write_timeline(const trace_job *, const trace_analysis *, size_t group, FILE *to);
 
 #endif

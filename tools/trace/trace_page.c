@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Writes the page. Names from the trace appear only in its JSON, and the page's program inserts
  * them only as text. */
-#include "trace_page.h"
+#include "trace_analysis.h"
 
 #include "common/output.h"
 #include "doctor/trace_checks.h"

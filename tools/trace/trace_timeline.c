@@ -4,7 +4,7 @@
  * exposed, waiting, and start-up. In a small trace a set is an array of (gap, length, late owner).
  * In a large one it is a string with one digit per time bin, for the share that the set covers.
  * Operations and spans are listed apart: all of them, or the longest. */
-#include "trace_page.h"
+#include "trace_analysis.h"
 
 #include "common/output.h"
 

@@ -160,6 +160,12 @@ bool cause_from_waits(cause *, uint64_t least_ns, bool timed_out);
 const flight_rank *cause_waits_for(const flight_job *, const flight_rank *r,
                                    const hk_flight_comm *);
 
+/* ---- loader_workers.c */
+
+/* Adds the pids and lines of a late rank's DataLoader workers to the advice, or else the commands
+ * that show them. */
+void loader_workers_advise(cause *);
+
 /* ---- cause_text.c */
 /* Sets the kind and the texts from the finding. */
 void cause_describe(cause *);

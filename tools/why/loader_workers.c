@@ -1,5 +1,5 @@
-/* SPDX-License-Identifier: Apache-2.0 */
-#include "why/loader_workers.h"
+/* SPDX-License-Identifier: Apache-2.0
+ * Finds the DataLoader workers of a late rank. They have no flight record, so this uses py-spy. */
 
 #include "os/process.h"
 #include "why/lines.h"

@@ -4,7 +4,6 @@
 
 #include "common/output.h"
 #include "why/lines.h"
-#include "why/loader_workers.h"
 
 #include <stdlib.h>
 #include <string.h>
