@@ -102,12 +102,10 @@ size_t tool_word(struct argp_state *state, const char *option, const char *text,
                  const char *const *words, size_t n)
 {
     char list[400] = "";
-    size_t used = 0;
+    hki_writer out = {list, sizeof list, 0};
     for (size_t i = 0; i < n; i++) {
         if (hki_name_is(text, words[i])) return i;
-        if (used < sizeof list)
-            used += (size_t)snprintf(list + used, sizeof list - used, "%s%s", i ? ", " : "",
-                                     words[i]);
+        hki_append(&out, "%s%s", i ? ", " : "", words[i]);
     }
     argp_error(state, "%s %s: choose one of %s", option, text, list);
     return 0;
@@ -147,12 +145,23 @@ const hki_algo *tool_take_algo(struct argp_state *state, const char *option, con
     return hki_algo_find(op, names[tool_word(state, option, text, names, n)]);
 }
 
-static hk_redop tool_redop(struct argp_state *state, const char *text)
+enum { MAX_NAMES = 64 };
+_Static_assert(HKI_OPS + HK_DTYPES + HK_REDOPS <= MAX_NAMES, "room for any list of names");
+
+static size_t op_names(const char **names) { return tool_op_names(names, true); }
+
+static size_t dtype_names(const char **names)
 {
-    const char *names[HK_REDOPS];
-    for (size_t i = 0; i < HK_REDOPS; i++)
+    for (int t = 0; t < HK_DTYPES; t++)
+        names[t] = hk_dtype_name((hk_dtype)t);
+    return HK_DTYPES;
+}
+
+static size_t redop_names(const char **names)
+{
+    for (int i = 0; i < HK_REDOPS; i++)
         names[i] = hk_redop_name(HK_REDOP(i));
-    return HK_REDOP(tool_word(state, "--redop", text, names, HK_REDOPS));
+    return HK_REDOPS;
 }
 
 static const char *tool_transport(struct argp_state *state, const char *text)
@@ -164,14 +173,6 @@ static const char *tool_transport(struct argp_state *state, const char *text)
     return names[tool_word(state, "--transport", text, names, n)];
 }
 
-static hk_dtype tool_dtype(struct argp_state *state, const char *text)
-{
-    const char *names[HK_DTYPES];
-    for (int t = 0; t < HK_DTYPES; t++)
-        names[t] = hk_dtype_name((hk_dtype)t);
-    return (hk_dtype)tool_word(state, "--dtype", text, names, HK_DTYPES);
-}
-
 const hki_codec *tool_wire(struct argp_state *state, const char *text)
 {
     const char *names[32] = {NULL};
@@ -181,30 +182,15 @@ const hki_codec *tool_wire(struct argp_state *state, const char *text)
     return hki_is_off(text) ? NULL : hki_codecs[tool_word(state, "--wire", text, names, n)];
 }
 
-static void put_operations(FILE *f)
-{
-    for (hki_op op = 0; op < HKI_OPS; op++)
-        if (hki_op_is_collective(op)) fprintf(f, "%s%s", op ? " " : "", hki_op_name(op));
-}
-static void put_types(FILE *f)
-{
-    for (int t = 0; t < HK_DTYPES; t++)
-        fprintf(f, "%s%s", t ? " " : "", hk_dtype_name((hk_dtype)t));
-}
-static void put_reductions(FILE *f)
-{
-    for (int i = 0; i < HK_REDOPS; i++)
-        fprintf(f, "%s%s", i ? " " : "", hk_redop_name(HK_REDOP(i)));
-}
-
 static char *tool_help(int key, const char *text, void *input)
 {
     static const struct {
         const char *mark;
-        void (*put)(FILE *);
-    } lists[] = {{"<operations>", put_operations},
-                 {"<types>", put_types},
-                 {"<reductions>", put_reductions}};
+        size_t (*list)(const char **names);
+    } lists[] = {{"<operations>", op_names},
+                 {"<types>", dtype_names},
+                 {"<reductions>", redop_names}};
+    const char *names[MAX_NAMES];
     for (size_t i = 0; text && i < sizeof lists / sizeof *lists; i++) {
         const char *at = strstr(text, lists[i].mark);
         char *out = NULL;
@@ -212,7 +198,8 @@ static char *tool_help(int key, const char *text, void *input)
         FILE *f = at ? open_memstream(&out, &n) : NULL;
         if (!f) continue;
         fprintf(f, "%.*s", (int)(at - text), text);
-        lists[i].put(f);
+        for (size_t k = 0, count = lists[i].list(names); k < count; k++)
+            fprintf(f, "%s%s", k ? " " : "", names[k]);
         fputs(at + strlen(lists[i].mark), f);
         fclose(f);
         return out;
@@ -222,6 +209,7 @@ static char *tool_help(int key, const char *text, void *input)
 
 static void store(struct argp_state *state, const tool_option *o, char *text)
 {
+    const char *names[MAX_NAMES];
     char name[64] = {'-', o->letter};
     if (!o->letter) snprintf(name, sizeof name, "--%s", o->name);
     if (o->flag) *o->flag = true;
@@ -229,8 +217,10 @@ static void store(struct argp_state *state, const tool_option *o, char *text)
     if (o->transport) *o->transport = tool_transport(state, text);
     if (o->wire) *o->wire = tool_wire(state, text);
     if (o->size) *o->size = tool_size(state, name, text);
-    if (o->dtype) *o->dtype = tool_dtype(state, text);
-    if (o->redop) *o->redop = tool_redop(state, text);
+    if (o->dtype)
+        *o->dtype = (hk_dtype)tool_word(state, "--dtype", text, names, dtype_names(names));
+    if (o->redop)
+        *o->redop = HK_REDOP(tool_word(state, "--redop", text, names, redop_names(names)));
     if (o->microseconds) *o->microseconds = tool_microseconds(state, name, text);
     if (o->ns) *o->ns = tool_ns(tool_microseconds(state, name, text));
     if (o->byte_ps) *o->byte_ps = tool_byte_ps(tool_gb_per_s(state, name, text));
@@ -282,6 +272,16 @@ void tool_parse_syntax(tool_syntax *s, int argc, char **argv, unsigned flags)
     command = argv[0];
     argp_err_exit_status = TOOL_USAGE;
     if (argp_parse(&argp, argc, argv, flags, NULL, s)) exit(TOOL_USAGE);
+}
+
+void tool_write_until(tool_file *rest, const char *mark, FILE *to)
+{
+    const unsigned char *end = mark ? memmem(rest->text, rest->len, mark, strlen(mark))
+                                    : rest->text + rest->len;
+    HKI_ASSERT(end);
+    const size_t done = (size_t)(end - rest->text) + (mark ? strlen(mark) : 0);
+    fwrite(rest->text, 1, (size_t)(end - rest->text), to);
+    *rest = (tool_file){rest->text + done, rest->len - done};
 }
 
 void *tool_alloc(size_t bytes)

@@ -41,6 +41,9 @@ typedef struct tool_file {
     size_t len;
 } tool_file;
 
+/* Writes a template up to `mark`, and advances it past the mark. NULL writes the rest. */
+void tool_write_until(tool_file *, const char *mark, FILE *to);
+
 extern const tool_command *const tool_commands[]; /* by name, NULL-terminated, generated */
 
 /* ---- Arguments: the functions that take a state end the process with TOOL_USAGE when the text is

@@ -163,9 +163,8 @@ static trace_gain choose_bucket(trace_checker *c, trace_change *change)
 static void add_delays(const trace_checker *c, const trace_step *step, double *delay_ns)
 {
     const uint32_t ranks = c->steps.ranks;
-    double *entries = tool_alloc(ranks * sizeof *entries), doubt_ns = 0;
-    for (size_t i = 0; i < c->job->nclocks; i++)
-        doubt_ns = fmax(doubt_ns, (double)c->job->clocks[i].doubt);
+    double *entries = tool_alloc(ranks * sizeof *entries);
+    const double doubt_ns = (double)c->job->doubt_ns;
     for (const trace_collective *at = step->first; at < step->first + step->n; at++) {
         if (!at->waits) continue;
         for (uint32_t rank = 0; rank < ranks; rank++)
@@ -228,9 +227,7 @@ static double bounded_delay_ns(const trace_checker *c, double delay_ns)
 
 static void check_straggler(trace_checker *c, const char *name)
 {
-    for (size_t i = 0; i < c->job->nclocks; i++)
-        if (!c->job->clocks[i].tied && skip(c, name, "the hosts' clocks could not be aligned"))
-            return;
+    if (c->job->has_untied_clock && skip(c, name, "the hosts' clocks could not be aligned")) return;
     uint32_t worst, at_times = 0;
     double late_ns;
     const uint32_t count = find_stragglers(c, &worst, &late_ns, &at_times);

@@ -241,7 +241,7 @@ static void kill_stopped_ranks(launch_job *j)
 {
     for (int i = 0; i < j->o->ranks; i++)
         if (is_running_member(j, i) &&
-            !(launch_is_excluded(j, i) && launch_status_is_stopped(j, i)))
+            !(activity_of(j, i)->excluded && launch_status_is_stopped(j, i)))
             return;
     for (int i = 0; i < j->o->ranks; i++) {
         launch_rank *r = &j->ranks[i];
@@ -333,8 +333,7 @@ static void on_time(launch_job *j)
 static int poll_ms(const launch_job *j)
 {
     const uint64_t now = launch_clock_us();
-    uint64_t next = j->limit_us < j->kill_us ? j->limit_us : j->kill_us;
-    if (j->blame_us < next) next = j->blame_us;
+    uint64_t next = hki_min(hki_min(j->limit_us, j->kill_us), j->blame_us);
     if (needs_polling(j) && now + JOIN_POLL_US < next) next = now + JOIN_POLL_US;
     if (next == UINT64_MAX) return -1;
     return next <= now ? 0 : next - now > 3600000000u ? 3600000 : (int)((next - now) / 1000 + 1);

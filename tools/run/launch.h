@@ -123,8 +123,6 @@ bool launch_join_dir_create(launch_job *);
 void launch_join_dir_remove(const launch_job *);
 /* launch_activity.c */
 void launch_activity_open(launch_job *);
-/* Returns whether a shrink has excluded the current process of rank i. */
-bool launch_is_excluded(const launch_job *, int i);
 /* Reports a tolerated failure that no shrink has followed. Returns its exit code, or TOOL_OK. */
 int launch_check_failures(const launch_job *);
 /* launch_flight.c: prints what `hocket why` would say of the job, if it hangs. */

@@ -37,11 +37,6 @@ void launch_activity_open(launch_job *j)
     j->heads_fd = inherited("hocket-heads", slots * (size_t)sysconf(_SC_PAGESIZE));
 }
 
-bool launch_is_excluded(const launch_job *j, int i)
-{
-    return j->activity && j->activity[j->ranks[i].slot].excluded;
-}
-
 /* `member` is 0 for a replacement that has not joined, and behind a
  * wrapper that closes descriptors. */
 int launch_check_failures(const launch_job *j)

@@ -27,23 +27,7 @@ typedef struct show_options {
     char finding[HK_TOOL_TEXT]; /* the checker's first objection; "" if all plans are right */
 } show_options;
 
-/* ---- Text in a page */
-
-static void put_escaped(const char *text) { output_text(stdout, text, HKI_XML); }
-
-static void put_file(const tool_file *file) { fwrite(file->text, 1, file->len, stdout); }
-
 /* ---- What replaces the marks of page.html */
-
-static void put_language(const show_options *o) { fputs(o->language, stdout); }
-static void put_style(const show_options *o) { put_file(&show_style); }
-static void put_program(const show_options *o) { put_file(&show_program); }
-
-static void put_title(const show_options *o)
-{
-    printf("%s by %s", hki_op_name(o->call.op), o->plans[0]->plans->algorithm);
-    if (o->n > 1) printf(" and %s", o->plans[1]->plans->algorithm);
-}
 
 static void put_call(const show_options *o)
 {
@@ -100,7 +84,7 @@ static void put_plans(const show_options *o)
         const char *name = o->plans[i]->plans->algorithm;
         const hki_algo *algo = hki_algo_find(o->call.op, name);
         printf("<script type=\"text/plain\" class=\"plans\" data-name=\"%s\" data-about=\"", name);
-        if (algo) put_escaped(algo->summary);
+        if (algo) output_text(stdout, algo->summary, HKI_XML);
         fputs("\" data-times=\"[", stdout);
         if (with_times) put_times(o, o->plans[i]);
         puts("]\">");
@@ -116,32 +100,30 @@ static void put_command(const show_options *o)
     for (int i = 1; o->argv[i]; i++) {
         const char *quote = strchr(o->argv[i], ' ') ? "&#34;" : "";
         printf(" %s", quote);
-        put_escaped(o->argv[i]);
+        output_text(stdout, o->argv[i], HKI_XML);
         fputs(quote, stdout);
     }
 }
 
-static const struct mark {
-    const char *name;
-    void (*put)(const show_options *);
-} marks[] = {{"@language@", put_language}, {"@title@", put_title}, {"@style@", put_style},
-             {"@command@", put_command},   {"@call@", put_call},   {"@plans@", put_plans},
-             {"@program@", put_program}};
-
 static void put_page(const show_options *o)
 {
-    const char *text = (const char *)show_page.text, *end = text + show_page.len;
-    while (text < end) {
-        const struct mark *mark = NULL;
-        for (size_t i = 0; *text == '@' && i < sizeof marks / sizeof *marks; i++)
-            if (!strncmp(text, marks[i].name, strlen(marks[i].name))) mark = &marks[i];
-        if (mark) {
-            mark->put(o);
-            text += strlen(mark->name);
-        } else {
-            putchar(*text++);
-        }
-    }
+    tool_file page = show_page;
+    tool_write_until(&page, "@language@", stdout);
+    fputs(o->language, stdout);
+    tool_write_until(&page, "@title@", stdout);
+    printf("%s by %s", hki_op_name(o->call.op), o->plans[0]->plans->algorithm);
+    if (o->n > 1) printf(" and %s", o->plans[1]->plans->algorithm);
+    tool_write_until(&page, "@style@", stdout);
+    fwrite(show_style.text, 1, show_style.len, stdout);
+    tool_write_until(&page, "@command@", stdout);
+    put_command(o);
+    tool_write_until(&page, "@call@", stdout);
+    put_call(o);
+    tool_write_until(&page, "@plans@", stdout);
+    put_plans(o);
+    tool_write_until(&page, "@program@", stdout);
+    fwrite(show_program.text, 1, show_program.len, stdout);
+    tool_write_until(&page, NULL, stdout);
 }
 
 /* ---- Which plans */

@@ -27,6 +27,7 @@ typedef struct trace_owner {
     int32_t pid;
     char host[48];
     uint32_t job; /* while loading: the index of its job's first owner */
+    uint32_t clock_at; /* in trace_job.clocks */
     uint64_t from, to;
     bool is_cut; /* a file stops before its end, where the sent bytes are recorded */
 } trace_owner;
@@ -57,6 +58,8 @@ typedef struct trace_job {
     trace_owner *owners; /* by rank */
     trace_use *uses;     /* by communicator, sequence, rank: good ones only */
     trace_clock *clocks; /* the first one is the reference */
+    uint64_t doubt_ns;   /* the largest of the clocks */
+    bool has_untied_clock;
     uint64_t dropped;
     size_t partial;      /* files without an end */
     const char *stopped; /* says why a rank's trace has stopped early; NULL: none has */

@@ -25,19 +25,14 @@ static bool joins_all(const hk_tool_event *e)
            !hki_op_scans(e->op) && (e->bytes || !hki_op_moves(e->op));
 }
 
-static size_t clock_of(const trace_job *j, uint64_t key)
-{
-    size_t c = 0;
-    while (c < j->nclocks && j->clocks[c].key != key)
-        c++;
-    return c;
-}
-
 static void find_clocks(trace_job *j)
 {
     j->clocks = tool_alloc(j->nowners * sizeof *j->clocks);
     for (size_t k = 0; k < j->nowners; k++) {
-        const size_t c = clock_of(j, j->owners[k].clock);
+        uint32_t c = 0;
+        while (c < j->nclocks && j->clocks[c].key != j->owners[k].clock)
+            c++;
+        j->owners[k].clock_at = c;
         if (c == j->nclocks) j->clocks[j->nclocks++] = (trace_clock){.key = j->owners[k].clock};
     }
 }
@@ -53,7 +48,7 @@ static void bound(const trace_job *j, int64_t *least, size_t at, size_t ranks)
     }
     for (size_t i = at; i < at + ranks; i++) {
         const hk_tool_event *e = j->uses[i].event;
-        const size_t c = clock_of(j, j->files[j->uses[i].file].head.clock);
+        const size_t c = j->owners[j->files[j->uses[i].file].owner].clock_at;
         if ((int64_t)e->begin_ns > entry[c]) entry[c] = (int64_t)e->begin_ns;
         if ((int64_t)e->end_ns < done[c]) done[c] = (int64_t)e->end_ns;
     }
@@ -104,6 +99,10 @@ static void find_shifts(trace_job *j)
         if (joins_all(j->uses[at].event)) bound(j, least, at, ranks);
     tie(j, least);
     free(least);
+    for (const trace_clock *c = j->clocks; c < j->clocks + n; c++) {
+        j->doubt_ns = hki_max(j->doubt_ns, c->doubt);
+        j->has_untied_clock |= !c->tied;
+    }
 }
 
 static void moved(uint64_t *ns, int64_t by)
@@ -117,7 +116,7 @@ static void shift(trace_job *j)
     int64_t first = INT64_MAX;
     int64_t *by = tool_alloc(j->nowners * sizeof *by);
     for (size_t k = 0; k < j->nowners; k++) {
-        by[k] = j->clocks[clock_of(j, j->owners[k].clock)].shift;
+        by[k] = j->clocks[j->owners[k].clock_at].shift;
         const int64_t from = (int64_t)(j->owners[k].from & INT64_MAX) + by[k];
         if (from < first) first = from;
     }

@@ -218,9 +218,6 @@ static void write_notes(const trace_job *job, trace_analysis *a)
 {
     const double startup = trace_percent(a->total.startup_ns, a->total.exposed_ns);
     const double inferred = trace_percent(a->total.inferred_ns, a->total.exposed_ns);
-    bool comparable = true;
-    for (size_t c = 0; c < job->nclocks; c++)
-        comparable &= job->clocks[c].tied;
     if (a->partial)
         note(a, "%s: the figures cover only what was recorded",
              job->stopped ? job->stopped : "The trace is partial");
@@ -246,7 +243,7 @@ static void write_notes(const trace_job *job, trace_analysis *a)
     if (a->unmatched)
         note(a, "%zu sends and receives could not be matched, so their waits count as transfer",
              a->unmatched);
-    if (!comparable)
+    if (job->has_untied_clock)
         note(a, "Some hosts' clocks could not be aligned, so waits between them count as transfer");
 }
 

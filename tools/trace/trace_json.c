@@ -49,13 +49,6 @@ static void name_track(json_writer *w, uint32_t pid, uint64_t tid, const char *n
     fprintf(w->f, ",\"args\":{\"sort_index\":%llu}}", (unsigned long long)order);
 }
 
-static void name_process(json_writer *w, uint32_t pid, const trace_owner *o)
-{
-    char name[128];
-    snprintf(name, sizeof name, "rank %u (host %s, pid %d)", o->rank, o->host, o->pid);
-    name_track(w, pid, 0, name, pid);
-}
-
 /* ---- Operations */
 
 static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const hk_tool_event *e,
@@ -191,7 +184,10 @@ bool trace_write_json(const trace_job *j, const char *path)
     if (!w.f) return false;
     fputs("{\"displayTimeUnit\":\"ms\",\"traceEvents\":[\n", w.f);
     for (uint32_t k = 0; k < j->nowners; k++) {
-        name_process(&w, k, &j->owners[k]);
+        const trace_owner *o = &j->owners[k];
+        char name[128];
+        snprintf(name, sizeof name, "rank %u (host %s, pid %d)", o->rank, o->host, o->pid);
+        name_track(&w, k, 0, name, k);
         write_phases(&w, j, k);
         write_threads(&w, j, k);
         write_operations(&w, j, k);

@@ -136,7 +136,7 @@ static void join_jobs(trace_job *j)
     }
 }
 
-static bool same_rank_twice(const trace_job *j, size_t i)
+static void check_rank(const trace_job *j, size_t i)
 {
     const hk_tool_trace *h = &j->files[i].head;
     for (size_t k = 0; k < i; k++) {
@@ -145,9 +145,10 @@ static bool same_rank_twice(const trace_job *j, size_t i)
         if (g->ranks != h->ranks)
             tool_fail(TOOL_USAGE, "%s: it has %u ranks, but %s of the same communicator has %u",
                       j->files[i].path, h->ranks, j->files[k].path, g->ranks);
-        if (g->rank == h->rank) return true;
+        if (g->rank == h->rank)
+            tool_fail(TOOL_USAGE, "%s: another file is of the same rank of the same communicator",
+                      j->files[i].path);
     }
-    return false;
 }
 
 static void list_jobs(const trace_job *j, const trace_options *o, long njobs)
@@ -241,13 +242,12 @@ static int by_instance(const void *a, const void *b, void *files)
     return f->rank < g->rank ? -1 : f->rank > g->rank;
 }
 
-static bool collective(const hk_tool_event *e) { return !e->status && trace_is_collective(e); }
-
 static void match(trace_job *j)
 {
     for (size_t i = 0; i < j->nfiles; i++)
         for (size_t k = 0; k < j->files[i].head.events; k++) {
-            if (!collective(&j->files[i].events[k])) continue;
+            if (j->files[i].events[k].status || !trace_is_collective(&j->files[i].events[k]))
+                continue;
             j->uses = tool_grow(j->uses, j->nuses, sizeof *j->uses);
             j->uses[j->nuses++] = (trace_use){(uint32_t)i, &j->files[i].events[k]};
         }
@@ -308,9 +308,7 @@ void trace_load(trace_job *j, const trace_options *o)
 {
     read_folder(j, o);
     for (size_t i = 0; i < j->nfiles; i++)
-        if (same_rank_twice(j, i))
-            tool_fail(TOOL_USAGE, "%s: another file is of the same rank of the same communicator",
-                      j->files[i].path);
+        check_rank(j, i);
     join_owners(j);
     join_jobs(j);
     keep_job(j, choose_job(j, o));

@@ -6,7 +6,6 @@
 #include "common/output.h"
 #include "doctor/trace_checks.h"
 
-#include <assert.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -117,16 +116,13 @@ static void write_data(const trace_job *job, const trace_analysis *a, const trac
                        FILE *to)
 {
     const size_t group = (a->nranks - 1) / MAX_ROWS + 1;
-    uint64_t clock_error_ns = 0;
-    for (size_t c = 0; c < job->nclocks; c++)
-        if (job->clocks[c].doubt > clock_error_ns) clock_error_ns = job->clocks[c].doubt;
     fputs("{\"folder\":", to);
     output_json(to, options->folder);
     fprintf(to,
             ",\"communicators\":%zu,\"clocks\":%zu,\"clock_error_ns\":%" PRIu64
             ",\"end_ns\":%" PRIu64 ",\"link\":%" PRIu64 ",\"group\":%zu,\"straggler\":%" PRId64
             ",\"missing_files\":%zu,\"unfinished_files\":%zu,\"dropped\":%" PRIu64 ",\n",
-            a->communicators, job->nclocks, clock_error_ns, a->end_ns, options->link, group,
+            a->communicators, job->nclocks, job->doubt_ns, a->end_ns, options->link, group,
             a->straggler == TRACE_NO_PEER ? -1 : (int64_t)a->straggler, a->missing_files,
             job->partial, job->dropped);
     write_ranks(job, a, to);
@@ -142,33 +138,23 @@ static void write_data(const trace_job *job, const trace_analysis *a, const trac
     fputc('}', to);
 }
 
-/* Writes page.html from `*done` up to a mark, and skips the mark. */
-static void write_until(const char *mark, size_t *done, FILE *to)
-{
-    const unsigned char *text = trace_page.text + *done;
-    const unsigned char *found = memmem(text, trace_page.len - *done, mark, strlen(mark));
-    assert(found);
-    fwrite(text, 1, (size_t)(found - text), to);
-    *done += (size_t)(found - text) + strlen(mark);
-}
-
 void trace_write_page(const trace_job *job, const trace_analysis *a, const trace_options *options,
                       FILE *to)
 {
-    size_t done = 0;
-    write_until("@style@", &done, to);
+    tool_file page = trace_page;
+    tool_write_until(&page, "@style@", to);
     fwrite(trace_style.text, 1, trace_style.len, to);
-    write_until("@finding@", &done, to);
+    tool_write_until(&page, "@finding@", to);
     output_text(to, a->finding, HKI_XML);
-    write_until("@notes@", &done, to);
+    tool_write_until(&page, "@notes@", to);
     for (size_t i = 0; i < a->nnotes; i++) {
         fputs("<li>", to);
         output_text(to, a->notes[i], HKI_XML);
         fputs(".</li>", to);
     }
-    write_until("@data@", &done, to);
+    tool_write_until(&page, "@data@", to);
     write_data(job, a, options, to);
-    write_until("@program@", &done, to);
+    tool_write_until(&page, "@program@", to);
     fwrite(trace_program.text, 1, trace_program.len, to);
-    fwrite(trace_page.text + done, 1, trace_page.len - done, to);
+    tool_write_until(&page, NULL, to);
 }

@@ -28,8 +28,6 @@ static double quantile(samples *s, double q)
     return s->v[i < s->n ? i : s->n - 1];
 }
 
-static double percent(double part, double whole) { return whole > 0 ? 100 * part / whole : 0; }
-
 /* ---- Ranks */
 
 static void ranks(const trace_job *j, const trace_analysis *a, const trace_options *o, FILE *to)
@@ -48,7 +46,7 @@ static void ranks(const trace_job *j, const trace_analysis *a, const trace_optio
             fprintf(to, " %11s %9s%s", "-", "-", o->link ? "        -" : "");
         } else {
             fprintf(to, " %11.2f %9.3f", (double)f->sent_bytes / 1e6, trace_rate(f) / 1e9);
-            if (o->link) fprintf(to, "  %7.1f", percent(trace_rate(f), (double)o->link));
+            if (o->link) fprintf(to, "  %7.1f", 100 * trace_rate(f) / (double)o->link);
         }
         output_line(to, "  %s, %d", w->host, w->pid);
     }
@@ -88,10 +86,8 @@ typedef struct kind {
     samples duration, late, transfer, queued;
 } kind;
 
-static void keep_use(kind *k, const trace_use *u, bool alone, uint64_t last)
+static void keep_use(kind *k, const hk_tool_event *e, bool alone, uint64_t late)
 {
-    const hk_tool_event *e = u->event;
-    const uint64_t late = alone ? 0 : trace_late(u, last);
     keep(&k->duration, e->end_ns - e->begin_ns);
     keep(&k->queued, e->started_ns - e->begin_ns);
     if (alone) return;
@@ -107,7 +103,8 @@ static void count_kinds(const trace_job *j, kind *kinds)
         k->count++;
         k->bytes += (double)j->uses[at].event->bytes;
         for (size_t i = at; i < at + n; i++)
-            keep_use(&kinds[j->uses[i].event->op % OPS], &j->uses[i], n == 1, last);
+            keep_use(&kinds[j->uses[i].event->op % OPS], j->uses[i].event, n == 1,
+                     trace_late(&j->uses[i], last));
     }
     for (size_t i = 0; i < j->nfiles; i++)
         for (size_t e = 0; e < j->files[i].head.events;
@@ -119,7 +116,7 @@ static void count_kinds(const trace_job *j, kind *kinds)
             if (trace_is_collective(v) || v->status) continue;
             k->count++;
             k->bytes += (double)v->bytes;
-            keep_use(k, &(trace_use){(uint32_t)i, v}, true, 0);
+            keep_use(k, v, true, 0);
         }
 }
 
@@ -183,8 +180,7 @@ static void last_arrivals(const trace_job *j, FILE *to)
         lateness *l = &all[k];
         if (l->times)
             fprintf(to, "rank %-9u %8zu %9.1f %22.1f %22.3f\n", j->owners[k].rank, l->times,
-                    percent((double)l->times, (double)operations), quantile(&l->waits, 0.5),
-                    l->total);
+                    trace_percent(l->times, operations), quantile(&l->waits, 0.5), l->total);
         free(l->waits.v);
     }
     free(all);
@@ -192,14 +188,9 @@ static void last_arrivals(const trace_job *j, FILE *to)
 
 /* ---- Sizes and spans */
 
-static void size_text(unsigned shift, char out[24])
-{
-    static const char *const units[] = {"B", "KiB", "MiB", "GiB", "TiB", "PiB"};
-    snprintf(out, 24, "%llu %s", 1ull << shift % 10, units[shift / 10]);
-}
-
 static void sizes(const trace_job *j, FILE *to)
 {
+    static const char *const units[] = {"B", "KiB", "MiB", "GiB", "TiB", "PiB"};
     size_t count[61] = {0}, most = 0;
     for (size_t at = 0, n; (n = trace_instance(j, at)); at += n) {
         const uint64_t bytes = j->uses[at].event->bytes;
@@ -210,7 +201,7 @@ static void sizes(const trace_job *j, FILE *to)
     for (unsigned bin = 0; bin < 60; bin++) {
         char low[24];
         if (!count[bin]) continue;
-        size_text(bin, low);
+        snprintf(low, sizeof low, "%llu %s", 1ull << bin % 10, units[bin / 10]);
         fprintf(to, "%-12s or more %7zu  %.*s\n", low, count[bin],
                 (int)(1 + 39 * count[bin] / most), "########################################");
     }
@@ -231,12 +222,6 @@ static int by_total(const void *a, const void *b)
 {
     const named *x = a, *y = b;
     return x->total > y->total ? -1 : x->total < y->total;
-}
-
-static void print_name(const char *name, FILE *to)
-{
-    const int n = output_text(to, name, HKI_TERMINAL);
-    fprintf(to, "%*s", n < 40 ? 40 - n : 1, "");
 }
 
 /* Of each name the sum, the longest first. */
@@ -272,9 +257,9 @@ static void spans(const trace_job *j, FILE *to)
     named *all = span_totals(j, &names);
     if (names) fprintf(to, "\n%-40s%8s %12s %12s\n", "span", "count", "all ranks(s)", "mean(ms)");
     for (size_t i = 0; i < names && i < SPANS; i++) {
-        print_name(all[i].name, to);
-        fprintf(to, "%8zu %12.3f %12.3f\n", all[i].count, all[i].total,
-                1e3 * all[i].total / (double)all[i].count);
+        const int width = output_text(to, all[i].name, HKI_TERMINAL);
+        fprintf(to, "%*s%8zu %12.3f %12.3f\n", width < 40 ? 40 - width : 1, "", all[i].count,
+                all[i].total, 1e3 * all[i].total / (double)all[i].count);
     }
     if (names > SPANS) fprintf(to, "(and %zu more names)\n", names - SPANS);
     free(all);

@@ -11,7 +11,6 @@
 typedef struct wait_finder {
     const trace_job *job;
     trace_analysis *analysis;
-    const trace_clock **clocks; /* by owner */
     uint64_t **late_ns;         /* by file and event: until its last rank entered */
 } wait_finder;
 
@@ -20,7 +19,8 @@ static void add_wait(const wait_finder *finder, const trace_use *waiting, const 
 {
     const uint32_t owner = finder->job->files[waiting->file].owner;
     const uint32_t peer = finder->job->files[late->file].owner;
-    const trace_clock *ours = finder->clocks[owner], *theirs = finder->clocks[peer];
+    const trace_clock *ours = &finder->job->clocks[finder->job->owners[owner].clock_at];
+    const trace_clock *theirs = &finder->job->clocks[finder->job->owners[peer].clock_at];
     const uint64_t entry_ns = late->event->begin_ns;
     if (owner == peer || !trace_late(waiting, entry_ns)) return;
     if (ours != theirs && !(ours->tied && theirs->tied)) return;
@@ -157,14 +157,9 @@ static void sum_transfers(const wait_finder *finder, size_t owner)
 
 void trace_find_waits(const trace_job *job, trace_analysis *analysis)
 {
-    const wait_finder finder = {job, analysis, tool_alloc(job->nowners * sizeof(trace_clock *)),
-                                tool_alloc(job->nfiles * sizeof(uint64_t *))};
+    const wait_finder finder = {job, analysis, tool_alloc(job->nfiles * sizeof(uint64_t *))};
     for (size_t k = 0; k < job->nfiles; k++)
         finder.late_ns[k] = tool_alloc(job->files[k].head.events * sizeof(uint64_t));
-    for (size_t owner = 0; owner < job->nowners; owner++)
-        for (size_t c = 0; c < job->nclocks; c++)
-            if (job->clocks[c].key == job->owners[owner].clock)
-                finder.clocks[owner] = &job->clocks[c];
     for (size_t at = 0, n; (n = trace_instance(job, at)); at += n) {
         const trace_use *last = &job->uses[trace_last(job, at, n)];
         if (n < job->files[last->file].head.ranks) continue; /* a missing rank may have been last */
@@ -181,5 +176,4 @@ void trace_find_waits(const trace_job *job, trace_analysis *analysis)
     for (size_t k = 0; k < job->nfiles; k++)
         free(finder.late_ns[k]);
     free(finder.late_ns);
-    free(finder.clocks);
 }

@@ -19,11 +19,6 @@ static void take_view(flight_job *job, const hk_flight_peer *view, size_t *unrea
         peer->state = seen;
 }
 
-static bool on_one_machine(const flight_rank *a, const flight_rank *b)
-{
-    return !a->record == !b->record && flight_same_host(a, b);
-}
-
 /* Both sides of a partition report the other. Blames the side that more ranks name, and rather one
  * that is not this machine. */
 static void apply_views(flight_job *job)
@@ -45,7 +40,8 @@ static void apply_views(flight_job *job)
         worst_score = score;
     }
     for (flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
-        if (worst && unreachable[r - job->ranks] && on_one_machine(r, worst))
+        if (worst && unreachable[r - job->ranks] && !r->record == !worst->record &&
+            flight_same_host(r, worst))
             r->state = HK_FLIGHT_UNREACHABLE;
     }
     free(unreachable);
@@ -223,5 +219,7 @@ void cause_find(cause *c, flight_job *job)
 void cause_free(cause *c)
 {
     free(c->is_culprit);
-    cause_free_history(c);
+    for (size_t i = 0; c->rewound && i < c->rewound->n; i++)
+        free(c->rewound->ranks[i].record);
+    free(c->rewound);
 }

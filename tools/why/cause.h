@@ -113,7 +113,6 @@ uint64_t cause_interrupt_ns(const cause *);
 bool cause_from_history(cause *, bool takes_latest);
 /* Returns whether the late ranks were only exiting, which takes a Python rank a few seconds. */
 bool cause_is_exit_delay(const cause *);
-void cause_free_history(cause *);
 
 /* ---- cause_exits.c */
 /* Explains a rank whose own record says that it ended with a signal or an error. */

@@ -262,10 +262,3 @@ bool cause_is_exit_delay(const cause *c)
     }
     return true;
 }
-
-void cause_free_history(cause *c)
-{
-    for (size_t i = 0; c->rewound && i < c->rewound->n; i++)
-        free(c->rewound->ranks[i].record);
-    free(c->rewound);
-}

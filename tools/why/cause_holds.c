@@ -16,12 +16,6 @@ static const hk_flight_call *find_call(const hk_flight *f, uint32_t short_number
     return NULL;
 }
 
-static bool is_message(const hk_flight *f, uint32_t short_number)
-{
-    const hk_flight_call *call = find_call(f, short_number);
-    return !call || !hki_op_is_collective(call->signature.op);
-}
-
 /* Returns the longest wait with a hold, and sets its rank. `of_messages`: by a send or receive. */
 static const hk_flight_comm *longest_hold(const flight_job *job, bool of_messages,
                                           const flight_rank **rank)
@@ -33,8 +27,10 @@ static const hk_flight_comm *longest_hold(const flight_job *job, bool of_message
             const hk_flight_comm *wait = &r->record->comms[k];
             const uint64_t ns = flight_waited_ns(r, wait);
             if (!wait->hold.reason || wait->hold.reason >= HK_FLIGHT_HOLD_REASONS ||
-                ns <= longest_ns || (of_messages && !is_message(r->record, wait->hold.earlier)))
+                ns <= longest_ns)
                 continue;
+            const hk_flight_call *earlier = find_call(r->record, wait->hold.earlier);
+            if (of_messages && earlier && hki_op_is_collective(earlier->signature.op)) continue;
             longest = wait;
             longest_ns = ns;
             *rank = r;

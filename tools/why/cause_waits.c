@@ -210,12 +210,6 @@ static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_c
     return true;
 }
 
-static bool has_timed_out(const flight_rank *r)
-{
-    const hk_flight_failure *f = flight_rank_failure(r);
-    return f && f->status == HK_TIMEOUT;
-}
-
 /* Returns the cause if an edge ends at rank i, and FOUND_NOTHING if it leads further. */
 static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
                                 const hk_flight_comm *wait, wait_edge edge, size_t i)
@@ -224,7 +218,8 @@ static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
     if (r->state == HK_FLIGHT_STOPPED) return FOUND_STOPPED;
     if (r->state == HK_FLIGHT_UNREACHABLE) return FOUND_UNREACHABLE;
     /* A waiter notices a death within a second. If it did not, the rank ended after the hang. */
-    const bool ended_later = has_timed_out(r) ||
+    const hk_flight_failure *failure = flight_rank_failure(r);
+    const bool ended_later = (failure && failure->status == HK_TIMEOUT) ||
                              ((wait->failed || !flight_rank_lives(waiter)) &&
                               (g->timed_out || flight_waited_ns(waiter, wait) >= CAUSE_HANG_NS));
     if (r->state == HK_FLIGHT_DEAD && !ended_later) return FOUND_DEATH;

@@ -2,7 +2,6 @@
 #include "why/view.h"
 
 #include "common/output.h"
-#include "why/lines.h"
 
 #include <limits.h>
 #include <math.h>
@@ -35,16 +34,15 @@ view_row view_row_of(const flight_job *job, const flight_rank *r, uint64_t link)
 {
     const hk_flight_comm *wait = flight_rank_wait(r);
     const hk_flight_call *call = wait ? &wait->call : flight_rank_last_call(r);
+    const rank_place place = lines_place(job, r);
     view_row row = {.state = state_name(job, r, wait && wait->awaited),
                     .rates = flight_rank_rates(r),
-                    .link_utilization = -1};
+                    .link_utilization = -1,
+                    .place = place};
     if (call) flight_call_text(job, r, call, row.call);
-    const rank_place place = lines_place(job, r);
-    row.line = place.line;
-    row.activity = place.activity;
     if (!strcmp(row.state, "computing") && flight_rank_idle_ns(r) >= CAUSE_HANG_NS &&
-        *row.activity && strcmp(row.activity, "computing") != 0 && !place.holds_gil) {
-        row.state = strcmp(row.activity, "sleeping") ? "blocked" : "sleeping";
+        *place.activity && strcmp(place.activity, "computing") != 0 && !place.holds_gil) {
+        row.state = strcmp(place.activity, "sleeping") ? "blocked" : "sleeping";
         row.rates.computing = 0;
     }
     if (!wait && r->record && r->record->header.stage_ns)
@@ -214,7 +212,7 @@ static void fill_row(table_row *out, const flight_rank *r, const view_row *row, 
         rates->latency_s < 0 ? "-" : cause_duration(rates->latency_s, text[LATENCY]),
         percent(rates->computing, text[COMPUTE]),
         percent(rates->cpus, text[CPU]),
-        row->line};
+        row->place.line};
     for (int k = 0; k < CALL; k++)
         snprintf(out->cells[k], sizeof *out->cells, "%s", cells[k]);
     char ago[48] = "";
@@ -255,8 +253,8 @@ void view_ranks(const cause *c, const view_table *table, FILE *to)
         if (!selected[i]) continue;
         view_row row = view_row_of(job, &job->ranks[i], table->link);
         /* The line in a trainer would take the room of most columns. */
-        const char *own = table->columns ? strstr(row.line, ", from ") : NULL;
-        if (own) row.line = own + strlen(", from ");
+        const char *own = table->columns ? strstr(row.place.line, ", from ") : NULL;
+        if (own) row.place.line = own + strlen(", from ");
         const bool is_straggler = &job->ranks[i] == straggler;
         const bool colored = table->color && (is_straggler || c->is_culprit[i]);
         if (colored) next->color = is_straggler ? "\033[33m" : "\033[31m"; /* yellow, red */
@@ -375,15 +373,14 @@ static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls,
 {
     const flight_job *job = c->job;
     const flight_rank *r = &job->ranks[index];
-    const rank_place place = lines_place(job, r);
     const view_row row = view_row_of(job, r, link);
     fprintf(to, "\n{\"rank\": %u, \"pid\": %d", r->rank, r->pid);
     json_text(to, "host", r->host);
     json_text(to, "state", row.state);
     json_text(to, "call", row.call);
-    json_text(to, "line", row.line);
-    json_text(to, "activity", row.activity);
-    json_text(to, "stack", place.is_past ? NULL : place.stack->frames);
+    json_text(to, "line", row.place.line);
+    json_text(to, "activity", row.place.activity);
+    json_text(to, "stack", row.place.is_past ? NULL : row.place.stack->frames);
     json_number(to, "waits_for", row.peer ? (double)row.peer->rank : -1);
     json_number(to, "waited_seconds", row.waited_s);
     json_number(to, "idle_seconds", r->record ? (double)flight_rank_idle_ns(r) / 1e9 : -1);

@@ -3,7 +3,7 @@
 #ifndef HOCKET_FLIGHT_VIEW_H
 #define HOCKET_FLIGHT_VIEW_H
 
-#include "why/cause.h"
+#include "why/lines.h"
 
 #include <stdio.h>
 
@@ -15,7 +15,7 @@ typedef struct view_row {
     double waited_s;         /* 0: it does not wait */
     flight_rates rates;
     double link_utilization;     /* its share of its host's link; negative: not known */
-    const char *line, *activity; /* see rank_place */
+    rank_place place;
 } view_row;
 
 /* `link`: bytes per second, or 0 for the rate that the job has measured. */
