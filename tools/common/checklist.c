@@ -10,17 +10,11 @@
 
 static const char *const verdicts[] = {"ok", "problem", "skipped"};
 
-checklist_item *checklist_add(checklist *list, const char *name, checklist_verdict verdict,
-                              const char *measured, ...)
+checklist_item *checklist_add(checklist *list, const char *name)
 {
     assert(list->n < CHECKLIST_ITEMS);
-    checklist_item *item = &list->items[list->n++];
-    *item = (checklist_item){.name = name, .verdict = verdict};
-    va_list args;
-    va_start(args, measured);
-    vsnprintf(item->measured, sizeof item->measured, measured, args);
-    va_end(args);
-    return item;
+    list->items[list->n] = (checklist_item){.name = name};
+    return &list->items[list->n++];
 }
 
 void checklist_set(checklist_item *item, checklist_verdict verdict, const char *measured, ...)

@@ -28,10 +28,8 @@ typedef struct checklist {
     size_t n;
 } checklist;
 
-/* Appends an item with its measured value. The item stays the list's. */
-__attribute__((format(printf, 4, 5))) checklist_item *checklist_add(checklist *, const char *name,
-                                                                    checklist_verdict,
-                                                                    const char *measured, ...);
+/* Appends an item without a problem. It stays the list's. */
+checklist_item *checklist_add(checklist *, const char *name);
 /* Sets the verdict and the measured value of an item. */
 __attribute__((format(printf, 3, 4))) void checklist_set(checklist_item *, checklist_verdict,
                                                          const char *measured, ...);

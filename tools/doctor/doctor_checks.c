@@ -126,8 +126,7 @@ void doctor_checklist(const doctor_job *job, checklist *list)
                          : doctor_security_remedy(job) ? "security"
                                                        : "reachability";
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
-        checklist_item *item = &list->items[list->n++];
-        *item = (checklist_item){.name = checks[i].name};
+        checklist_item *item = checklist_add(list, checks[i].name);
         if (*job->error && !strcmp(item->name, failed))
             report_bootstrap(job, item);
         else if (i ? job->nhosts > 0 : job->versions != NULL)

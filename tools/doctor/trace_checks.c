@@ -63,9 +63,9 @@ static bool judge(checklist_item *item, trace_gain gain, double speedup)
     return true;
 }
 
-static bool skip(trace_checker *c, const char *name, const char *reason)
+static bool skip(checklist_item *item, const char *reason)
 {
-    if (reason) checklist_add(c->list, name, CHECKLIST_SKIPPED, "%s", reason);
+    if (reason) checklist_set(item, CHECKLIST_SKIPPED, "%s", reason);
     return reason;
 }
 
@@ -225,23 +225,23 @@ static double bounded_delay_ns(const trace_checker *c, double delay_ns)
     return fmin(delay_ns, share * c->steps.step_ns);
 }
 
-static void check_straggler(trace_checker *c, const char *name)
+static void check_straggler(trace_checker *c, checklist_item *item)
 {
-    if (c->job->has_untied_clock && skip(c, name, "the hosts' clocks could not be aligned")) return;
+    if (c->job->has_untied_clock && skip(item, "the hosts' clocks could not be aligned")) return;
     uint32_t worst, at_times = 0;
     double late_ns;
     const uint32_t count = find_stragglers(c, &worst, &late_ns, &at_times);
     late_ns = bounded_delay_ns(c, late_ns);
     const double waiting = trace_percent(c->analysis->total.wait_ns, c->analysis->total.time_ns);
     if (!count && at_times > 1) {
-        checklist_item *turns = checklist_add(
-            c->list, name, CHECKLIST_OK,
+        checklist_set(
+            item, CHECKLIST_OK,
             "%u ranks take turns at being late, and %zu steps show no straggler; waiting took "
             "%.0f %% of the time",
             at_times, c->steps.nsample, waiting);
         if (waiting >= 100 * LATE_STEP_SHARE)
-            checklist_remedy(turns, "even out the steps on all ranks: prefetch input with more "
-                                    "DataLoader workers, and batch samples of similar size");
+            checklist_remedy(item, "even out the steps on all ranks: prefetch input with more "
+                                   "DataLoader workers, and batch samples of similar size");
         return;
     }
     const uint32_t owner = c->job->files[c->steps.collectives->uses[worst].file].owner;
@@ -250,8 +250,8 @@ static void check_straggler(trace_checker *c, const char *name)
     if (count > 1) snprintf(others, sizeof others, "; %u ranks are late in most steps", count);
     if (c->steps.ranks < c->job->nowners)
         snprintf(group, sizeof group, " of the %u in the busiest communicator", c->steps.ranks);
-    checklist_item *item = checklist_add(
-        c->list, name, CHECKLIST_OK,
+    checklist_set(
+        item, CHECKLIST_OK,
         "rank %u is the latest%s, by %.1f ms in a step of %.1f ms; waiting for it took %.0f %% of "
         "the time%s",
         who->rank, group, late_ns / 1e6, c->steps.step_ns / 1e6,
@@ -292,10 +292,10 @@ static double check_pauses(trace_checker *c)
     const double share = fmin(0.99, bounded_delay_ns(c, sum_ns / (double)c->steps.nsample) /
                                         c->steps.step_ns);
     if (pausing < 2 || 1 / (1 - share) < WORTHWHILE_LOSSY) return 1;
-    checklist_item *item = checklist_add(
-        c->list, "pauses", CHECKLIST_PROBLEM,
-        "%zu ranks pause in turn, for %.1f ms in %zu of %zu steps, and all others wait", pausing,
-        sum_ns / (double)steps / 1e6, steps, c->steps.nsample);
+    checklist_item *item = checklist_add(c->list, "pauses");
+    checklist_set(item, CHECKLIST_PROBLEM,
+                  "%zu ranks pause in turn, for %.1f ms in %zu of %zu steps, and all others wait",
+                  pausing, sum_ns / (double)steps / 1e6, steps, c->steps.nsample);
     checklist_remedy(item,
                      "remove the pauses, or let all ranks take them in the same step. Common "
                      "causes are garbage collection (call gc.freeze() before the loop), input "
@@ -321,18 +321,17 @@ static const char *without_topology(const trace_checker *c)
     return without_links(c);
 }
 
-static void check_topology(trace_checker *c, const char *name)
+static void check_topology(trace_checker *c, checklist_item *item)
 {
-    if (skip(c, name, without_topology(c))) return;
+    if (skip(item, without_topology(c))) return;
     const hk_tool_event *e = largest_collective(&c->steps.sample[c->steps.nsample / 2]);
     const trace_route ran = *trace_network_route(&c->network, e, TRACE_RECORDED, NULL);
     const trace_route best = *trace_network_route(&c->network, e, TRACE_DEFAULT, NULL);
-    checklist_item *item = checklist_add(
-        c->list, name, CHECKLIST_OK,
-        "%s ran as %s on %u hosts, with %.2f times the %slink traffic of the default, %s",
-        hki_op_name(e->op), ran.algorithm, c->network.hosts,
-        best.traffic > 0 ? ran.traffic / best.traffic : 1, c->network.is_uplink_bound ? "up" : "",
-        best.algorithm);
+    checklist_set(item, CHECKLIST_OK,
+                  "%s ran as %s on %u hosts, with %.2f times the %slink traffic of the default, %s",
+                  hki_op_name(e->op), ran.algorithm, c->network.hosts,
+                  best.traffic > 0 ? ran.traffic / best.traffic : 1,
+                  c->network.is_uplink_bound ? "up" : "", best.algorithm);
     if (!judge(item, gain_of(c, (trace_change){.choice = TRACE_DEFAULT}), WORTHWHILE)) return;
     if (!c->advised.choice) c->advised.choice = TRACE_DEFAULT;
     checklist_remedy(item,
@@ -349,8 +348,9 @@ static void check_sites(trace_checker *c)
     const hk_tool_event *e = largest_collective(&c->steps.sample[c->steps.nsample / 2]);
     const double detected = trace_network_route(&c->network, e, TRACE_DEFAULT, NULL)->traffic;
     const double declared = trace_network_route(&c->network, e, TRACE_DECLARED, NULL)->traffic;
-    checklist_item *item = checklist_add(
-        &c->settings, "sites", CHECKLIST_OK,
+    checklist_item *item = checklist_add(&c->settings, "sites");
+    checklist_set(
+        item, CHECKLIST_OK,
         "%u sites were detected but not declared, so %s has %.2f times the uplink traffic",
         c->network.sites, hki_op_name(e->op), declared > 0 ? detected / declared : 1);
     const trace_gain gain = gain_of(c, (trace_change){.choice = TRACE_DECLARED});
@@ -361,12 +361,12 @@ static void check_sites(trace_checker *c)
                            "or zone. Sums then depend on the sites in their last bits");
 }
 
-static void check_bucket_size(trace_checker *c, const char *name)
+static void check_bucket_size(trace_checker *c, checklist_item *item)
 {
-    if (skip(c, name, without_buckets(c))) return;
+    if (skip(item, without_buckets(c))) return;
     const trace_gradients *g = &c->gradients;
-    checklist_item *item = checklist_add(
-        c->list, name, CHECKLIST_OK,
+    checklist_set(
+        item, CHECKLIST_OK,
         "%.4g MiB per step in %zu all_reduce%s of up to %.4g MiB; each has %.3g ms of latency",
         g->bytes / MIB, g->count, g->count == 1 ? "" : "s", (double)g->largest->bytes / MIB,
         c->network.latency_ns / 1e6);
@@ -387,10 +387,10 @@ static void check_bucket_size(trace_checker *c, const char *name)
                      larger ? "larger" : "smaller", change.bucket_bytes / MIB, change.bucket_bytes);
 }
 
-static void check_overlap(trace_checker *c, const char *name)
+static void check_overlap(trace_checker *c, checklist_item *item)
 {
     const trace_gradients *g = &c->gradients;
-    if (skip(c, name, without_buckets(c))) return;
+    if (skip(item, without_buckets(c))) return;
     const bool late = g->count > 1 && !c->analysis->total.steps &&
                       g->between_ns < 0.02 * c->steps.step_ns;
     const char *cause = c->network.hosts == 1
@@ -400,9 +400,8 @@ static void check_overlap(trace_checker *c, const char *name)
                         : c->advised.bucket_bytes > 0 ? "; see bucket-size"
                                                       : "";
     const trace_figures *total = &c->analysis->total;
-    checklist_item *item = checklist_add(
-        c->list, name, CHECKLIST_OK, "computation hides %.0f %% of the communication%s",
-        trace_percent(total->hidden_ns, total->in_flight_ns), cause);
+    checklist_set(item, CHECKLIST_OK, "computation hides %.0f %% of the communication%s",
+                  trace_percent(total->hidden_ns, total->in_flight_ns), cause);
     if (c->network.hosts == 1 || (!g->blocking && !late)) return;
     trace_change change = {.overlapped = true};
     const trace_gain gain = choose_bucket(c, &change);
@@ -417,18 +416,17 @@ static void check_overlap(trace_checker *c, const char *name)
                      change.bucket_bytes / MIB, change.bucket_bytes);
 }
 
-static void check_compression(trace_checker *c, const char *name)
+static void check_compression(trace_checker *c, checklist_item *item)
 {
-    if (skip(c, name, without_links(c)) || skip(c, name, without_gradients(c))) return;
+    if (skip(item, without_links(c)) || skip(item, without_gradients(c))) return;
     if (c->sites.are_declared && c->network.sites == 1 &&
-        skip(c, name, "the hosts are in one site (HOCKET_SITE), where no codec applies"))
+        skip(item, "the hosts are in one site (HOCKET_SITE), where no codec applies"))
         return;
     const hk_tool_event *e = c->gradients.largest;
     const char *codec = trace_codec(e);
-    checklist_item *item = checklist_add(
-        c->list, name, CHECKLIST_OK, "gradients are sent as %s, at %.3g Gbit/s per %s",
-        codec ? codec : hk_dtype_name(e->dtype), 8 / c->network.byte_ns,
-        c->network.is_uplink_bound ? "uplink" : "host");
+    checklist_set(item, CHECKLIST_OK, "gradients are sent as %s, at %.3g Gbit/s per %s",
+                  codec ? codec : hk_dtype_name(e->dtype), 8 / c->network.byte_ns,
+                  c->network.is_uplink_bound ? "uplink" : "host");
     if (codec || (e->dtype != HK_F32 && e->dtype != HK_F16 && e->dtype != HK_BF16)) return;
     const trace_gain fp8 = gain_of(c, (trace_change){.wire = "fp8"});
     const trace_gain half = e->dtype == HK_F32 ? gain_of(c, (trace_change){.wire = "bf16"})
@@ -454,13 +452,13 @@ static void check_compression(trace_checker *c, const char *name)
                      wire, forced ? " and unset HOCKET_ALGO, if it is set" : "", wire, alternative);
 }
 
-static void check_accumulation(trace_checker *c, const char *name)
+static void check_accumulation(trace_checker *c, checklist_item *item)
 {
-    if (skip(c, name, without_gradients(c))) return;
+    if (skip(item, without_gradients(c))) return;
     const trace_gain gain = gain_of(c, (trace_change){.micro_batches = MICRO_BATCHES});
     const double share = (1 - 1 / gain.speedup) * MICRO_BATCHES / (MICRO_BATCHES - 1);
-    checklist_item *item = checklist_add(
-        c->list, name, CHECKLIST_OK,
+    checklist_set(
+        item, CHECKLIST_OK,
         "reducing and applying gradients takes %.0f %% of a step of %.1f ms (%zu steps%s)",
         100 * fmin(share, 1), c->steps.step_ns / 1e6, c->steps.regular,
         c->analysis->partial ? " of a partial trace" : "");
@@ -509,8 +507,9 @@ static void add_combination(trace_checker *c, double local)
     trace_change exact = c->advised;
     exact.wire = NULL;
     exact.micro_batches = 0;
-    checklist_item *item = checklist_add(c->list, "combined", CHECKLIST_PROBLEM, "%zu problems: %s",
-                                         checklist_problems(c->list), problems);
+    checklist_item *item = checklist_add(c->list, "combined");
+    checklist_set(item, CHECKLIST_PROBLEM, "%zu problems: %s", checklist_problems(c->list),
+                  problems);
     item->speedup = total_speedup(c, c->advised, local);
     const double exact_speedup = total_speedup(c, exact, local);
     if (exact_speedup >= WORTHWHILE && exact_speedup < item->speedup)
@@ -527,7 +526,7 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
 {
     static const struct {
         const char *name;
-        void (*run)(trace_checker *, const char *name);
+        void (*run)(trace_checker *, checklist_item *);
     } checks[] = {{"straggler", check_straggler},     {"topology", check_topology},
                   {"bucket-size", check_bucket_size}, {"overlap", check_overlap},
                   {"compression", check_compression}, {"accumulation", check_accumulation}};
@@ -545,8 +544,10 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
     double local = trace_check_settings(job, analysis, &c->network, &c->settings);
     local = combine(local, trace_check_placement(job, analysis, options, &c->sites, &c->settings));
     check_sites(c);
-    for (size_t i = 0; i < sizeof checks / sizeof *checks; i++)
-        if (!skip(c, checks[i].name, without_steps)) checks[i].run(c, checks[i].name);
+    for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
+        checklist_item *item = checklist_add(list, checks[i].name);
+        if (!skip(item, without_steps)) checks[i].run(c, item);
+    }
     const bool pauses_have_cause = has_verdict(&c->settings, "gc", CHECKLIST_PROBLEM) ||
                                    has_verdict(&c->settings, "threads", CHECKLIST_PROBLEM);
     if (!without_steps && !has_verdict(list, "straggler", CHECKLIST_SKIPPED) && !pauses_have_cause)

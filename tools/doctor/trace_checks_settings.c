@@ -283,11 +283,6 @@ static checklist_item *add_evidence(const step_model *m, int remedy, bool is_adv
                                     checklist *list)
 {
     const trace_training *t = m->t;
-    if (remedy == THREADS)
-        return checklist_add(list, names[remedy], CHECKLIST_OK,
-                             "%.0f rank%s with %.0f thread%s on %.0f CPU%s", m->sharing_ranks,
-                             m->sharing_ranks > 1 ? "s" : "", m->threads, m->threads > 1 ? "s" : "",
-                             m->cpus, m->cpus > 1 ? "s" : "");
     const double optimizer_ns = t->phases[PHASE_OPTIMIZER].own_ns;
     const struct {
         bool applies;
@@ -310,12 +305,20 @@ static checklist_item *add_evidence(const step_model *m, int remedy, bool is_adv
         [ZERO] = {HAS(possible_remedies(m), ZERO) && optimizer_ns > 0,
                   "every rank repeats the same update, which takes", optimizer_ns},
     };
-    if (!evidence[remedy].applies) return NULL;
+    if (remedy != THREADS && !evidence[remedy].applies) return NULL;
+    checklist_item *item = checklist_add(list, names[remedy]);
     const double share = evidence[remedy].ns / t->step_ns;
-    return checklist_add(
-        list, names[remedy], CHECKLIST_OK, "%s %.1f ms, %.0f %% of a step%s",
-        evidence[remedy].subject, evidence[remedy].ns / 1e6, 100 * share,
-        is_advised || share < LARGE_SHARE ? "" : ", but this check has no remedy that would help");
+    if (remedy == THREADS)
+        checklist_set(item, CHECKLIST_OK, "%.0f rank%s with %.0f thread%s on %.0f CPU%s",
+                      m->sharing_ranks, m->sharing_ranks > 1 ? "s" : "", m->threads,
+                      m->threads > 1 ? "s" : "", m->cpus, m->cpus > 1 ? "s" : "");
+    else
+        checklist_set(item, CHECKLIST_OK, "%s %.1f ms, %.0f %% of a step%s",
+                      evidence[remedy].subject, evidence[remedy].ns / 1e6, 100 * share,
+                      is_advised || share < LARGE_SHARE
+                          ? ""
+                          : ", but this check has no remedy that would help");
+    return item;
 }
 
 /* Each DataLoader worker would get a copy of registered buckets. */
@@ -431,7 +434,7 @@ double trace_check_settings(const trace_job *job, const trace_analysis *analysis
 {
     if (analysis->training.steps < TRACE_MIN_STEPS || analysis->missing_files) {
         if (analysis->training.steps || analysis->ranks->ddp_step_bytes)
-            checklist_add(list, "settings", CHECKLIST_SKIPPED,
+            checklist_set(checklist_add(list, "settings"), CHECKLIST_SKIPPED,
                           "PyTorch's settings need a trace of all ranks with 8 steps of an "
                           "optimizer on the CPU that is not compiled");
         return 1;

@@ -226,8 +226,9 @@ static void report(const trace_placement *p, const trace_peers *peers, double sp
     for (uint32_t r = 0; r < g->ranks && r < NAMED_RANKS; r++)
         snprintf(ranks + strlen(ranks), 16, "%s%u", r ? ", " : "",
                  p->job->owners[owner_of(p, g, r)].rank);
-    checklist_item *item = checklist_add(
-        list, "placement", CHECKLIST_PROBLEM,
+    checklist_item *item = checklist_add(list, "placement");
+    checklist_set(
+        item, CHECKLIST_PROBLEM,
         "the subgroup of ranks %s%s spans sites, as do %u of %u such groups, where %u would have "
         "to; they take %.0f %% of the communication time",
         ranks, g->ranks > NAMED_RANKS ? ", ..." : "", peers->spanning, peers->n, peers->unavoidable,
@@ -253,7 +254,7 @@ double trace_check_placement(const trace_job *job, const trace_analysis *analysi
         report(&p, &peers, speedup, list);
     } else if (p.ngroups) {
         speedup = 1;
-        checklist_add(list, "placement", CHECKLIST_OK,
+        checklist_set(checklist_add(list, "placement"), CHECKLIST_OK,
                       "none of %zu subgroups gains much from another placement on the %u sites",
                       p.ngroups, sites->n);
     }
