@@ -301,6 +301,5 @@ void *tool_grow(void *array, size_t n, size_t element_bytes)
 
 int tool_ascending(const void *a, const void *b)
 {
-    const double x = *(const double *)a, y = *(const double *)b;
-    return (x > y) - (x < y);
+    return COMPARE(*(const double *)a, *(const double *)b);
 }

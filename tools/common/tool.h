@@ -114,6 +114,7 @@ void *tool_alloc(size_t bytes);
 /* Returns `array` with room for element n. It must have grown only this way, from NULL. */
 void *tool_grow(void *array, size_t n, size_t element_bytes);
 
+#define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
 /* Compares doubles, for qsort. */
 int tool_ascending(const void *a, const void *b);
 

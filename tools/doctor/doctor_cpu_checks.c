@@ -25,9 +25,9 @@ static void keep_worst(cpu_demand *worst, const cpu_demand *d)
 static doctor_text demand_text(const cpu_demand *d)
 {
     doctor_text text;
-    const int n = snprintf(text.s, sizeof text.s, "%u rank%s", d->ranks, d->ranks > 1 ? "s" : "");
-    if (d->threads > d->ranks)
-        snprintf(text.s + n, sizeof text.s - (size_t)n, " with %.0f threads", d->threads);
+    hki_writer out = {text.s, sizeof text.s, 0};
+    hki_append(&out, "%u rank%s", d->ranks, d->ranks > 1 ? "s" : "");
+    if (d->threads > d->ranks) hki_append(&out, " with %.0f threads", d->threads);
     return text;
 }
 

@@ -558,7 +558,9 @@ void trace_checklist(const trace_job *job, const trace_analysis *analysis,
     if (checklist_problems(list) > 1) add_combination(c, local);
     free(c->stragglers);
     free(c->sites.of);
-    trace_network_free(&c->network);
-    trace_steps_free(&c->steps);
+    free(c->network.layout);
+    free(c->network.declared_layout);
+    free(c->steps.collectives);
+    free(c->steps.sample);
     free(c);
 }

@@ -40,9 +40,8 @@ typedef struct trace_steps {
     double step_ns; /* from the first regular step to the last, divided by `regular` */
 } trace_steps;
 
-/* Returns NULL, or why there are no steps. Call trace_steps_free in both cases. */
+/* Returns NULL, or why there are no steps. The caller always frees `collectives` and `sample`. */
 const char *trace_steps_find(const trace_job *, const trace_analysis *, trace_steps *);
-void trace_steps_free(trace_steps *);
 /* Returns when the program goes on after a collective that it entered at `entry_ns`. */
 double trace_resume_ns(const trace_collective *, double entry_ns);
 
@@ -95,11 +94,9 @@ typedef struct trace_network {
     size_t nroutes;
 } trace_network;
 
-/* A link rate in the options overrides the recorded one. Release the result with
- * trace_network_free. */
+/* A link rate in the options overrides the recorded one. The caller frees the layouts. */
 void trace_network_fit(const trace_job *, const trace_steps *, const trace_options *,
                        const trace_sites *, trace_network *);
-void trace_network_free(trace_network *);
 /* The result is valid until the next call. */
 const trace_route *trace_network_route(trace_network *, const hk_tool_event *, trace_algorithm,
                                        const char *wire);

@@ -311,9 +311,3 @@ void trace_network_fit(const trace_job *job, const trace_steps *s, const trace_o
     net->nroutes = 0;
     fit_steps(s, link, net);
 }
-
-void trace_network_free(trace_network *net)
-{
-    free(net->layout);
-    free(net->declared_layout);
-}

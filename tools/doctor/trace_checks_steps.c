@@ -140,8 +140,8 @@ static void find_waits(trace_steps *s, const trace_intervals *exposed)
 static int by_signature(const void *a, const void *b)
 {
     const trace_marker *x = a, *y = b;
-    if (x->signature != y->signature) return x->signature < y->signature ? -1 : 1;
-    return x->at < y->at ? -1 : x->at > y->at;
+    if (x->signature != y->signature) return COMPARE(x->signature, y->signature);
+    return COMPARE(x->at, y->at);
 }
 
 /* Returns the markers sorted by signature, and fills the hashes. The caller frees them. */
@@ -366,10 +366,4 @@ const char *trace_steps_find(const trace_job *job, const trace_analysis *analysi
     if (s->nsample && s->step_ns > 0) return NULL;
     return analysis->partial ? "the trace is partial, and too few steps are left in it"
                              : "too few steps repeat the same collectives: trace at least 10";
-}
-
-void trace_steps_free(trace_steps *s)
-{
-    free(s->collectives);
-    free(s->sample);
 }

@@ -131,7 +131,7 @@ static bool reap_one(launch_job *j)
     j->ranks[i].signal = exited ? 0 : info.si_status;
     if (j->activity) activity_of(j, i)->end = exited ? -1 - info.si_status : info.si_status;
     j->alive--;
-    launch_output_close(j, i);
+    launch_output_drain(j, i, true);
     return true;
 }
 
@@ -205,7 +205,7 @@ static void respawn(launch_job *j, int i)
     if (launch_start(j, i)) return;
     fprintf(stderr, "%s: cannot start a replacement for rank %d: %s\n", j->o->name,
             j->first_rank + i, strerror(errno));
-    launch_output_close(j, i);
+    launch_output_drain(j, i, true);
     j->ranks[i] = failed;
 }
 
@@ -278,14 +278,6 @@ static bool needs_polling(const launch_job *j)
     return j->o->min_ranks && (j->respawns || j->alive < j->o->ranks);
 }
 
-static void reap(launch_job *j)
-{
-    while (reap_one(j)) {
-    }
-    tolerate_failures(j);
-    blame(j);
-}
-
 /* ---- The loop */
 
 static void on_signals(launch_job *j)
@@ -294,7 +286,10 @@ static void on_signals(launch_job *j)
     while (read(j->signals, &s, sizeof s) == (ssize_t)sizeof s) {
         switch (s.ssi_signo) {
         case SIGCHLD:
-            reap(j);
+            while (reap_one(j)) {
+            }
+            tolerate_failures(j);
+            blame(j);
             break;
         case SIGQUIT:
             launch_status_print(j, stderr);
@@ -351,7 +346,7 @@ static void watch(launch_job *j)
             errno != EINTR)
             break;
         for (int i = 0; j->o->prefix && i < n; i++)
-            launch_output_drain(j, i);
+            launch_output_drain(j, i, false);
         on_signals(j);
         on_time(j);
     }

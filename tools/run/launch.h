@@ -114,8 +114,7 @@ bool launch_keep(launch_job *);
 void launch_keep_end(launch_job *);
 /* launch_output.c: pipes before the fork; what the rank does with them; reading what has come. */
 void launch_output_open(launch_rank *, int write_end[2]);
-void launch_output_drain(launch_job *, int i);
-void launch_output_close(launch_job *, int i);
+void launch_output_drain(launch_job *, int i, bool closes); /* else only a pipe that has ended */
 /* launch_join.c: returns the user's HOCKET_JOIN_DIR, or NULL. */
 const char *launch_join_dir_given(void);
 /* Creates join_dir if --respawn needs it. Returns false after printing an error. */

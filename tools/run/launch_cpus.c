@@ -30,7 +30,7 @@ static int compare_ids(const void *a, const void *b)
 {
     const uint32_t *x = a, *y = b;
     for (int level = 0; level < LEVELS; level++)
-        if (x[level] != y[level]) return x[level] < y[level] ? -1 : 1;
+        if (x[level] != y[level]) return COMPARE(x[level], y[level]);
     return 0;
 }
 

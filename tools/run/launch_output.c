@@ -52,24 +52,13 @@ static bool pass_on(launch_line *l, int rank, int to)
     }
 }
 
-static void stop(launch_line *l, int rank, int to)
-{
-    if (l->n) put_line(rank, to, l->text, l->n);
-    close(l->fd);
-    l->fd = -1;
-}
-
-void launch_output_drain(launch_job *j, int i)
+void launch_output_drain(launch_job *j, int i, bool closes)
 {
     for (int k = 0; k < 2; k++) {
         launch_line *l = &j->ranks[i].out[k];
-        if (l->fd >= 0 && !pass_on(l, j->first_rank + i, k + 1)) stop(l, j->first_rank + i, k + 1);
+        if (l->fd < 0 || (pass_on(l, j->first_rank + i, k + 1) && !closes)) continue;
+        if (l->n) put_line(j->first_rank + i, k + 1, l->text, l->n);
+        close(l->fd);
+        l->fd = -1;
     }
-}
-
-void launch_output_close(launch_job *j, int i)
-{
-    launch_output_drain(j, i);
-    for (int k = 0; k < 2; k++)
-        if (j->ranks[i].out[k].fd >= 0) stop(&j->ranks[i].out[k], j->first_rank + i, k + 1);
 }

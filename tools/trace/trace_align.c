@@ -25,18 +25,6 @@ static bool joins_all(const hk_tool_event *e)
            !hki_op_scans(e->op) && (e->bytes || !hki_op_moves(e->op));
 }
 
-static void find_clocks(trace_job *j)
-{
-    j->clocks = tool_alloc(j->nowners * sizeof *j->clocks);
-    for (size_t k = 0; k < j->nowners; k++) {
-        uint32_t c = 0;
-        while (c < j->nclocks && j->clocks[c].key != j->owners[k].clock)
-            c++;
-        j->owners[k].clock_at = c;
-        if (c == j->nclocks) j->clocks[j->nclocks++] = (trace_clock){.key = j->owners[k].clock};
-    }
-}
-
 /* least[a * n + b]: shift(b) - shift(a) is at least that. */
 static void bound(const trace_job *j, int64_t *least, size_t at, size_t ranks)
 {
@@ -137,7 +125,14 @@ static void shift(trace_job *j)
 
 void trace_align(trace_job *j)
 {
-    find_clocks(j);
+    j->clocks = tool_alloc(j->nowners * sizeof *j->clocks);
+    for (size_t k = 0; k < j->nowners; k++) {
+        uint32_t c = 0;
+        while (c < j->nclocks && j->clocks[c].key != j->owners[k].clock)
+            c++;
+        j->owners[k].clock_at = c;
+        if (c == j->nclocks) j->clocks[j->nclocks++] = (trace_clock){.key = j->owners[k].clock};
+    }
     find_shifts(j);
     shift(j);
 }

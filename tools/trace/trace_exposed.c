@@ -50,9 +50,9 @@ static int by_request(const void *a, const void *b, void *events)
 {
     const size_t i = *(const size_t *)a, k = *(const size_t *)b;
     const trace_use *x = (const trace_use *)events + i, *y = (const trace_use *)events + k;
-    if (x->file != y->file) return x->file < y->file ? -1 : 1;
-    if (x->event->seq != y->event->seq) return x->event->seq < y->event->seq ? -1 : 1;
-    return i < k ? -1 : i > k;
+    if (x->file != y->file) return COMPARE(x->file, y->file);
+    if (x->event->seq != y->event->seq) return COMPARE(x->event->seq, y->event->seq);
+    return COMPARE(i, k);
 }
 
 /* Marks each completion thread in `completes`: one, other than the main thread, that waits for a

@@ -14,8 +14,8 @@ void trace_intervals_append(trace_intervals *set, trace_interval interval)
 static int by_start(const void *a, const void *b)
 {
     const trace_interval *x = a, *y = b;
-    if (x->from != y->from) return x->from < y->from ? -1 : 1;
-    return x->to < y->to ? -1 : x->to > y->to;
+    if (x->from != y->from) return COMPARE(x->from, y->from);
+    return COMPARE(x->to, y->to);
 }
 
 uint64_t trace_intervals_flatten(trace_intervals *set)

@@ -112,8 +112,7 @@ static void write_timed(json_writer *w, uint32_t pid, const hk_tool_event *e)
 
 static int by_number(const void *a, const void *b)
 {
-    const uint32_t x = *(const uint32_t *)a, y = *(const uint32_t *)b;
-    return x < y ? -1 : x > y;
+    return COMPARE(*(const uint32_t *)a, *(const uint32_t *)b);
 }
 
 static void write_threads(json_writer *w, const trace_job *j, uint32_t pid)

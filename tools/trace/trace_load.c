@@ -186,8 +186,8 @@ static uint32_t choose_job(const trace_job *j, const trace_options *o)
 static int by_rank(const void *a, const void *b)
 {
     const trace_owner *x = a, *y = b;
-    if (x->rank != y->rank) return x->rank < y->rank ? -1 : 1;
-    return x->key < y->key ? -1 : x->key > y->key;
+    if (x->rank != y->rank) return COMPARE(x->rank, y->rank);
+    return COMPARE(x->key, y->key);
 }
 
 /* Returns a sentence if the file's trace has stopped early, or else NULL. */
@@ -237,9 +237,9 @@ static int by_instance(const void *a, const void *b, void *files)
     const trace_file *all = files;
     const trace_use *x = a, *y = b;
     const hk_tool_trace *f = &all[x->file].head, *g = &all[y->file].head;
-    if (f->uid != g->uid) return f->uid < g->uid ? -1 : 1;
-    if (x->event->seq != y->event->seq) return x->event->seq < y->event->seq ? -1 : 1;
-    return f->rank < g->rank ? -1 : f->rank > g->rank;
+    if (f->uid != g->uid) return COMPARE(f->uid, g->uid);
+    if (x->event->seq != y->event->seq) return COMPARE(x->event->seq, y->event->seq);
+    return COMPARE(f->rank, g->rank);
 }
 
 static void match(trace_job *j)
@@ -257,8 +257,8 @@ static void match(trace_job *j)
 static int by_begin(const void *a, const void *b)
 {
     const hk_tool_event *x = ((const trace_use *)a)->event, *y = ((const trace_use *)b)->event;
-    if (x->begin_ns != y->begin_ns) return x->begin_ns < y->begin_ns ? -1 : 1;
-    return x->end_ns > y->end_ns ? -1 : x->end_ns < y->end_ns;
+    if (x->begin_ns != y->begin_ns) return COMPARE(x->begin_ns, y->begin_ns);
+    return COMPARE(y->end_ns, x->end_ns);
 }
 
 trace_use *trace_events(const trace_job *j, uint32_t owner, int first, int last, size_t *n)

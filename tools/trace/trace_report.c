@@ -221,7 +221,7 @@ static int by_name(const void *a, const void *b)
 static int by_total(const void *a, const void *b)
 {
     const named *x = a, *y = b;
-    return x->total > y->total ? -1 : x->total < y->total;
+    return COMPARE(y->total, x->total);
 }
 
 /* Of each name the sum, the longest first. */

@@ -95,7 +95,7 @@ static int longest_first(const void *a, const void *b)
 {
     const uint64_t x = duration_ns(((const trace_use *)a)->event);
     const uint64_t y = duration_ns(((const trace_use *)b)->event);
-    return x > y ? -1 : x < y;
+    return COMPARE(y, x);
 }
 
 /* Keeps at most MAX_EVENTS: all that last at least `shortest_ns`, which it raises as needed. */
@@ -126,8 +126,8 @@ static trace_use *longest_events(const trace_job *job, size_t *n, uint64_t *shor
 static int by_name(const void *a, const void *b)
 {
     const hk_tool_event *x = ((const trace_use *)a)->event, *y = ((const trace_use *)b)->event;
-    if (x->kind != y->kind) return x->kind < y->kind ? -1 : 1;
-    if (x->op != y->op) return x->op < y->op ? -1 : 1;
+    if (x->kind != y->kind) return COMPARE(x->kind, y->kind);
+    if (x->op != y->op) return COMPARE(x->op, y->op);
     return strcmp(x->name, y->name);
 }
 

@@ -44,9 +44,9 @@ typedef struct trace_message {
 static int by_pair(const void *a, const void *b)
 {
     const trace_message *x = a, *y = b;
-    if (x->communicator != y->communicator) return x->communicator < y->communicator ? -1 : 1;
-    if (x->receiver != y->receiver) return x->receiver < y->receiver ? -1 : 1;
-    return x->sender < y->sender ? -1 : x->sender > y->sender;
+    if (x->communicator != y->communicator) return COMPARE(x->communicator, y->communicator);
+    if (x->receiver != y->receiver) return COMPARE(x->receiver, y->receiver);
+    return COMPARE(x->sender, y->sender);
 }
 
 static int by_pair_and_order(const void *a, const void *b)
@@ -55,7 +55,7 @@ static int by_pair_and_order(const void *a, const void *b)
     const int order = by_pair(a, b);
     if (order) return order;
     if (x->is_receive != y->is_receive) return x->is_receive ? 1 : -1;
-    return x->use.event->seq < y->use.event->seq ? -1 : x->use.event->seq > y->use.event->seq;
+    return COMPARE(x->use.event->seq, y->use.event->seq);
 }
 
 /* Appends the completed sends and receives, and returns their number. */

@@ -8,8 +8,6 @@
 #include "inspect/flight.h"
 #include "why/thresholds.h"
 
-#define COMPARE(a, b) (((a) > (b)) - ((a) < (b)))
-
 typedef struct flight_rank {
     uint64_t token;
     uint32_t rank; /* in its largest communicator, or in what that was shrunk to */

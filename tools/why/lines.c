@@ -127,16 +127,6 @@ static void print_place(const flight_job *job, rank_place *places, size_t first,
     free(selected);
 }
 
-static void print_stack(const flight_rank *r, const char *stack, size_t frames, FILE *to)
-{
-    fprintf(to, "\nStack of rank %u, innermost first:\n", r->rank);
-    for (const char *at = stack; *at && frames--; at += *at == '\n') {
-        const int n = (int)strcspn(at, "\n");
-        output_line(to, "  %.*s", n, at);
-        at += n;
-    }
-}
-
 /* One extra collective pairs each later one with the wrong line, until their arguments differ.
  * Returns the start of the last run of such calls. Programs do call a barrier or a rooted
  * collective from two lines on purpose, so those count only just before the failure. */
@@ -233,7 +223,13 @@ void lines_print_stacks(const cause *c, bool all, FILE *to)
         const char *stack = place.is_past ? "" : place.stack->frames;
         if ((has_culprit && !c->is_culprit[i]) || !*stack || strcmp(stack, previous) == 0) continue;
         if (!all && !is_held_up_in_library(c, place)) continue;
-        print_stack(&job->ranks[i], previous = stack, all ? SIZE_MAX : SHOWN_FRAMES, to);
+        previous = stack;
+        fprintf(to, "\nStack of rank %u, innermost first:\n", job->ranks[i].rank);
+        for (int frames = 0; *stack && (all || frames < SHOWN_FRAMES); frames++) {
+            const int n = (int)strcspn(stack, "\n");
+            output_line(to, "  %.*s", n, stack);
+            stack += n + (stack[n] != 0);
+        }
         shown++;
     }
 }
