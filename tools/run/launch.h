@@ -91,12 +91,12 @@ typedef struct launch_job {
     int signals;       /* signalfd */
     int exec_error[2]; /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
-    int activity_fd, heads_fd;  /* heads_fd: a page for each slot; -1 if the kernel refuses */
+    int activity_fd, heads_fd;     /* heads_fd: a page for each slot; -1 if the kernel refuses */
     hki_launcher_record *activity; /* one a slot; NULL if the kernel refuses */
-    launch_cpus *cpus;          /* of each rank */
-    char id[33];                /* HOCKET_JOB */
-    int master_port;            /* MASTER_PORT: free when it was looked for; 0: none */
-    volatile pid_t *groups;     /* shared with the keeper: process groups to end; 0 = none */
+    launch_cpus *cpus;             /* of each rank */
+    char id[33];                   /* HOCKET_JOB */
+    int master_port;               /* MASTER_PORT: free when it was looked for; 0: none */
+    volatile pid_t *groups;        /* shared with the keeper: process groups to end; 0 = none */
     int keeper_pipe;
     pid_t keeper;
     char join_dir[PATH_MAX]; /* the launcher's own HOCKET_JOIN_DIR, or "" */

@@ -11,7 +11,7 @@
 typedef struct wait_finder {
     const trace_job *job;
     trace_analysis *analysis;
-    uint64_t **late_ns;         /* by file and event: until its last rank entered */
+    uint64_t **late_ns; /* by file and event: until its last rank entered */
 } wait_finder;
 
 static void add_wait(const wait_finder *finder, const trace_use *waiting, const trace_use *late,

@@ -14,7 +14,7 @@ typedef struct view_row {
     const flight_rank *peer; /* that it waits for; may be NULL */
     double waited_s;         /* 0: it does not wait */
     flight_rates rates;
-    double link_utilization;     /* its share of its host's link; negative: not known */
+    double link_utilization; /* its share of its host's link; negative: not known */
     rank_place place;
 } view_row;
 
