@@ -2,7 +2,7 @@
  * Doorbells wake processes that sleep. Each process has one, an abstract datagram socket, and
  * sleeps until it rings (engine/wait.c). A rank that sends to a sleeping one rings its doorbell
  * (net/shm/shm_port.h). */
-#include "os/os.h"
+#include "os/sock.h"
 
 #include <errno.h>
 #include <stdio.h>

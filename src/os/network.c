@@ -4,7 +4,7 @@
 #include "os/network.h"
 
 #include "os/interface_counter.h"
-#include "os/os.h"
+#include "os/sock.h"
 
 #include <arpa/inet.h>
 #include <dirent.h>
@@ -41,8 +41,11 @@ static const struct ifaddrs *find_interface(const struct ifaddrs *i, const uint8
     return i;
 }
 
-bool hki_address_is_assigned(const char *address)
+/* With ip_nonlocal_bind, any address can be bound. So an interface must have it too, if the system
+ * lists them. */
+bool hki_address_is_local(const char *address)
 {
+    if (!hki_address_can_be_bound(address)) return false;
     struct ifaddrs *list;
     uint8_t wanted[16];
     char text[64];

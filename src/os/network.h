@@ -33,8 +33,6 @@ bool hki_interface_passes(const char *list, const char *name, const uint8_t addr
 bool hki_advertised_address(char address[64], char error[160]);
 /* Returns whether this is an IPv6 link-local address, with or without a zone. */
 bool hki_address_is_scoped(const char *address);
-/* Returns whether an interface has this address. True if the system does not list them. */
-bool hki_address_is_assigned(const char *address);
 
 typedef struct hki_subnet {
     char interface[16], address[46], subnet[50];

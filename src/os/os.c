@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "os/os.h"
+#include "os/sock.h"
 
 #include "os/pinned.h"
 

@@ -155,10 +155,6 @@ bool hki_map_private_over(void *at, size_t bytes); /* a copy; other threads may 
 bool hki_map_again(void *at, void *shared, size_t bytes);
 
 /* ---- Local sockets (abstract names: nothing in the file system) */
-struct sockaddr_un;
-int hki_socket(int family, int type);
-/* Fills the address of that name, and returns its length. */
-uint32_t hki_unix_name(struct sockaddr_un *, const char *name);
 int hki_unix_listen(const char *name, int backlog);
 int hki_unix_connect(const char *name);
 /* Does this process's own user have the other end? The kernel says so: of a connection, who has
@@ -229,8 +225,7 @@ int hki_write_full(int fd, const void *buf, size_t n, uint64_t deadline_us);
 /* Waits until fd is readable (or writable): 1, 0 at the deadline. */
 int hki_poll_fd(int fd, bool write, uint64_t deadline_us);
 int hki_set_nonblocking(int fd); /* for a descriptor that a library has opened */
-void hki_close(int fd); /* nothing if it is negative */
-int hki_close_failed(int fd); /* returns the -errno of the call before it */
+void hki_close(int fd);          /* nothing if it is negative */
 
 /* ---- Readiness of many descriptors */
 int hki_epoll(void);

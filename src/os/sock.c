@@ -1,9 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Sockets: local and TCP streams with time limits, passing of descriptors, epoll. */
-#include "os/os.h"
+#include "os/sock.h"
 
 #include "os/clock.h"
-#include "os/network.h"
 
 #include <arpa/inet.h>
 #include <errno.h>
@@ -23,13 +22,6 @@
 void hki_close(int fd)
 {
     if (fd >= 0) close(fd);
-}
-
-int hki_close_failed(int fd)
-{
-    const int e = errno;
-    hki_close(fd);
-    return -e;
 }
 
 int hki_socket(int family, int type)
@@ -406,8 +398,7 @@ void hki_address_unpack(const uint8_t in[16], char out[64])
         inet_ntop(AF_INET6, in, out, 64);
 }
 
-/* With ip_nonlocal_bind, any address can be bound. */
-bool hki_address_is_local(const char *addr)
+bool hki_address_can_be_bound(const char *addr)
 {
     ip_address a;
     const socklen_t n = numeric(addr, 0, &a);
@@ -416,7 +407,7 @@ bool hki_address_is_local(const char *addr)
     if (fd < 0) return false;
     const bool ok = !bind(fd, &a.any, n);
     close(fd);
-    return ok && hki_address_is_assigned(addr);
+    return ok;
 }
 
 /* ---- Streams */
