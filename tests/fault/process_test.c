@@ -296,6 +296,12 @@ static void early_destroy(void **state)
     close_pair(given_up);
 }
 
+/* A forked child lacks the progress thread. So LeakSanitizer takes what only that thread points to,
+ * such as its OpenSSL error queue, for a leak. The ranks themselves are still checked. */
+static bool is_forked_child;
+__attribute__((visibility("default"))) int __lsan_is_turned_off(void);
+int __lsan_is_turned_off(void) { return is_forked_child; }
+
 static int forks(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
@@ -306,6 +312,7 @@ static int forks(int rank, int ranks, int out)
         if (hk_all_reduce(&y, &y, 1, HK_I32, HK_SUM, comm, NULL, &under_way)) return FAILED;
         const pid_t child = fork();
         if (child == 0) {
+            is_forked_child = true;
             hk_request *copy = under_way;
             if (hk_wait(&copy) != HK_FORKED) _exit(2);
             if (k == 0)
