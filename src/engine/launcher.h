@@ -16,8 +16,8 @@ typedef struct hki_launcher_record {
     _Atomic uint64_t token;    /* names the process to other ranks */
     _Atomic uint32_t member;   /* it has joined a job; 0: `excluded` is not known */
     _Atomic uint32_t excluded; /* written by other ranks, which have shrunk the job without it */
-    _Atomic uint32_t suffers; /* the process because of which an operation failed; 0: none;
-                                 UINT32_MAX: of another machine */
+    _Atomic uint32_t suffers;  /* the process because of which an operation failed; 0: none;
+                                  UINT32_MAX: of another machine */
     /* Written by the launcher, so that the other ranks can say how this one has ended. */
     _Atomic int32_t pid;
     _Atomic int32_t end; /* n > 0: signal n killed it; -1 - n: it exited with code n; 0: it runs */
