@@ -11,14 +11,11 @@ enum { MOST_RANKS = 6, ROW = HKI_HANDSHAKE_HELLO };
 
 static void check_hello(const hki_handshake_hello *h)
 {
-    uint8_t packed[ROW], repacked[ROW];
-    hki_handshake_hello again;
+    hki_handshake_hello again = *h;
     char reason[160];
     MUST(memchr(h->host, 0, sizeof h->host) && memchr(h->bell, 0, sizeof h->bell));
-    hki_handshake_pack_hello(h, packed);
-    MUST(!hki_handshake_read_hellos(packed, ROW, 1, 0, packed, &again, reason));
-    hki_handshake_pack_hello(&again, repacked);
-    MUST(!memcmp(packed, repacked, ROW));
+    MUST(!hki_handshake_check_hellos(&again, 1, 0, h, reason));
+    MUST(!memcmp(h, &again, ROW));
 }
 
 /* The outcomes are the last bytes of the table, which are as good as any. */
@@ -41,13 +38,14 @@ static void check_outcomes(const hki_handshake_hello *hellos, const uint8_t *tab
     MUST(!status == !*reason && memchr(reason, 0, sizeof reason));
 }
 
-static void read_table(const uint8_t *table, size_t size, uint32_t ranks)
+static void read_table(const uint8_t *table, uint32_t ranks)
 {
     hki_handshake_hello hellos[MOST_RANKS];
     char reason[160] = "";
     const uint32_t rank = ranks - 1;
-    const hk_status status = hki_handshake_read_hellos(table, size, ranks, rank, table + rank * ROW,
-                                                       hellos, reason);
+    memcpy(hellos, table, ranks * sizeof *hellos);
+    const hki_handshake_hello mine = hellos[rank];
+    const hk_status status = hki_handshake_check_hellos(hellos, ranks, rank, &mine, reason);
     MUST(!status == !*reason && memchr(reason, 0, sizeof reason));
     if (status) return;
     for (uint32_t r = 0; r < ranks; r++)
@@ -82,17 +80,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     static const struct {
         uint16_t at, bytes;
-    } settings[] = {{4, 4}, {16, 12}, {56, 8}, {616, 8}}; /* src/bootstrap/handshake.c */
+    } settings[] = {{4, 4}, {16, 12}, {56, 8}, {616, 8}}; /* src/bootstrap/handshake.h */
     uint8_t table[MOST_RANKS * ROW];
     const uint32_t ranks = (uint32_t)hki_min(size / ROW, MOST_RANKS);
     if (size) check_codec(data, size);
     if (size >= HKI_HANDSHAKE_HEAD) read_head(data);
     if (!ranks) return 0;
-    read_table(data, size, ranks);
+    read_table(data, ranks);
     memcpy(table, data, ranks * ROW);
     for (uint32_t r = 1; r < ranks; r++)
         for (size_t i = 0; i < HKI_COUNT(settings); i++)
             memcpy(table + r * ROW + settings[i].at, table + settings[i].at, settings[i].bytes);
-    read_table(table, ranks * ROW, ranks);
+    read_table(table, ranks);
     return 0;
 }

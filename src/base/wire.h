@@ -1,6 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Reads and writes little-endian fields in byte buffers. All data that one process sends to another
- * by a socket is written this way. */
+ * Reads and writes little-endian fields in byte buffers. */
 #ifndef HKI_WIRE_H
 #define HKI_WIRE_H
 
@@ -45,5 +44,8 @@ static inline void hki_get_text(const uint8_t *p, char *text, size_t n)
     memset(text, 0, n);
     hki_escape_as(text, n, in, hki_utf8_prefix(in, n - 1), HKI_TERMINAL);
 }
+/* Does the same in place, for an array of char. */
+#define HKI_SANITIZE(text)                                                                         \
+    hki_get_text(memcpy((uint8_t[sizeof(text)]){0}, text, sizeof(text)), text, sizeof(text))
 
 #endif

@@ -69,109 +69,13 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 
 /* ---- Hellos */
 
-/* Offset, size of each field, and the fields. Those with a star must match on all ranks.
- *
- *   0    4  Library version*, wire version*, PID, CPU quota (0: none), transport id* (0 auto,
- *           1 shm, 2 tcp, 3 ib), determinism* (low half: 0 run, 1 strict, 2 relaxed) and log2 of
- *           the device pool* (high half)
- *  24    1  Slots*, threads, log2 of HOCKET_THREAD_BYTES, HOCKET_SOCKETS * 2 (0: auto) + 1 if
- *           those threads add to `auto`
- *  28    2  Shares-memory, copy profile
- *  32    8  Host key, segment token, nonce (rank 0 only)
- *  56    4  Slot bytes* (0: default), eager limit*
- *  64    8  Machine key
- *  72   64  Host name
- * 136   32  Doorbell socket name
- * 168   48  Start of the algorithm override
- * 216    4  NUMA node, first CPU of the L3 cache; 8,192 or more if unknown
- * 224    8  Id of the cgroup that has the quota
- * 232  256  Up to 16 IPv6 or IPv4-mapped addresses
- * 488  128  CPU mask, modulo 1,024
- * 616    8  Hash of the algorithm override*
- * 624   32  Job key (rank 0 only)
- * 656    2  Ciphers: 1 not known yet, 2 AES-GCM with VAES, 4 AES-OCB, 8 AES-GCM, 16 ChaCha20
- * 658    2  Security*: 0 default, 1 secret, 2 private, 3 off
- * 660    4  Rank in the hocket run job, or 0xffffffff
- * 664    8  PID namespace, inode of the launcher's header file; 0 if unknown */
-void hki_handshake_pack_hello(const hki_handshake_hello *h, uint8_t p[HKI_HANDSHAKE_HELLO])
+static void sanitize(hki_handshake_hello *h)
 {
-    const uint32_t halves = h->strict | (uint32_t)h->device_pool_log2 << 16;
-    const uint32_t words[] = {h->version,   h->wire, (uint32_t)h->pid, h->quota_cpus,
-                              h->transport, halves};
-    const uint64_t longs[] = {h->host_key, h->token, h->nonce};
-    _Static_assert(232 + sizeof h->address == 488, "the mask follows the addresses");
-    memset(p, 0, HKI_HANDSHAKE_HELLO);
-    for (size_t i = 0; i < HKI_COUNT(words); i++)
-        hki_put32(p + 4 * i, words[i]);
-    for (size_t i = 0; i < HKI_COUNT(longs); i++)
-        hki_put64(p + 32 + 8 * i, longs[i]);
-    p[24] = h->slots;
-    p[25] = h->threads.count;
-    p[26] = h->threads.bytes_log2;
-    p[27] = (uint8_t)(h->threads.is_auto | h->threads.sockets << 1);
-    hki_put16(p + 28, h->shares);
-    hki_put16(p + 30, h->copy_profile);
-    hki_put32(p + 56, h->slot_bytes);
-    hki_put32(p + 60, h->eager_limit);
-    hki_put64(p + 64, h->machine);
-    hki_put_text(p + 72, h->host, 64);
-    hki_put_text(p + 136, h->bell, 32);
-    hki_put_text(p + 168, h->forced, 48);
-    hki_put32(p + 216, h->numa_node);
-    hki_put32(p + 220, h->l3);
-    hki_put64(p + 224, h->cgroup);
-    memcpy(p + 232, h->address, sizeof h->address);
-    for (int i = 0; i < 16; i++)
-        hki_put64(p + 488 + 8 * i, h->mask[i]);
-    hki_put64(p + 616, h->forced_hash);
-    memcpy(p + 624, h->key, sizeof h->key);
-    hki_put16(p + 656, h->ciphers);
-    hki_put16(p + 658, h->security);
-    hki_put32(p + 660, h->job_rank);
-    hki_put64(p + 664, h->pids);
-    hki_put64(p + 672, h->heads);
-}
-
-static uint32_t get_locality(const uint8_t *p)
-{
-    return hki_get32(p) < HKI_MAX_CPUS ? hki_get32(p) : HKI_CPU_UNKNOWN;
-}
-
-static void unpack(const uint8_t p[HKI_HANDSHAKE_HELLO], hki_handshake_hello *h)
-{
-    uint32_t halves;
-    uint32_t *const words[] = {&h->version,    &h->wire,      (uint32_t *)&h->pid,
-                               &h->quota_cpus, &h->transport, &halves};
-    uint64_t *const longs[] = {&h->host_key, &h->token, &h->nonce};
-    for (size_t i = 0; i < HKI_COUNT(words); i++)
-        *words[i] = hki_get32(p + 4 * i);
-    for (size_t i = 0; i < HKI_COUNT(longs); i++)
-        *longs[i] = hki_get64(p + 32 + 8 * i);
-    h->strict = (uint16_t)halves;
-    h->device_pool_log2 = (uint16_t)(halves >> 16);
-    h->slots = p[24];
-    h->threads = (hki_threads){p[25], p[26], p[27] & 1, p[27] >> 1};
-    h->shares = hki_get16(p + 28);
-    h->copy_profile = hki_get16(p + 30);
-    h->slot_bytes = hki_get32(p + 56);
-    h->eager_limit = hki_get32(p + 60);
-    h->machine = hki_get64(p + 64);
-    hki_get_text(p + 72, h->host, 64);
-    hki_get_text(p + 136, h->bell, 32);
-    hki_get_text(p + 168, h->forced, 48);
-    h->numa_node = get_locality(p + 216);
-    h->l3 = get_locality(p + 220);
-    h->cgroup = hki_get64(p + 224);
-    memcpy(h->address, p + 232, sizeof h->address);
-    for (int i = 0; i < 16; i++)
-        h->mask[i] = hki_get64(p + 488 + 8 * i);
-    h->forced_hash = hki_get64(p + 616);
-    memcpy(h->key, p + 624, sizeof h->key);
-    h->ciphers = hki_get16(p + 656);
-    h->security = hki_get16(p + 658);
-    h->job_rank = hki_get32(p + 660);
-    h->pids = hki_get64(p + 664);
-    h->heads = hki_get64(p + 672);
+    HKI_SANITIZE(h->host);
+    HKI_SANITIZE(h->bell);
+    HKI_SANITIZE(h->forced);
+    if (h->numa_node >= HKI_MAX_CPUS) h->numa_node = HKI_CPU_UNKNOWN;
+    if (h->l3 >= HKI_MAX_CPUS) h->l3 = HKI_CPU_UNKNOWN;
 }
 
 static const char *determinism_name(uint16_t strict)
@@ -250,23 +154,17 @@ static const char *difference(const hki_handshake_hello *x, const hki_handshake_
     return NULL;
 }
 
-hk_status hki_handshake_read_hellos(const uint8_t *table, size_t bytes, uint32_t ranks,
-                                    uint32_t rank, const uint8_t mine[HKI_HANDSHAKE_HELLO],
-                                    hki_handshake_hello *hellos, char reason[160])
+hk_status hki_handshake_check_hellos(hki_handshake_hello *hellos, uint32_t ranks, uint32_t rank,
+                                     const hki_handshake_hello *mine, char reason[160])
 {
     HKI_ASSERT(rank < ranks);
     /* This rank's own row is as it was sent. So settings that equal it are valid. */
-    if (bytes != ranks * (size_t)HKI_HANDSHAKE_HELLO ||
-        memcmp(table + rank * (size_t)HKI_HANDSHAKE_HELLO, mine, HKI_HANDSHAKE_HELLO)) {
+    if (memcmp(&hellos[rank], mine, sizeof *mine)) {
         snprintf(reason, 160, "the table of all ranks does not contain what rank %u sent", rank);
         return HK_BOOT;
     }
-    uint8_t row[HKI_HANDSHAKE_HELLO];
-    for (uint32_t r = 0; r < ranks; r++) {
-        memcpy(row, table + r * sizeof row, sizeof row);
-        unpack(row, &hellos[r]);
-    }
-    explicit_bzero(row, sizeof row);
+    for (uint32_t r = 0; r < ranks; r++)
+        sanitize(&hellos[r]);
     for (uint32_t r = 1; r < ranks; r++) {
         char a[40], b[40];
         const char *what = difference(&hellos[0], &hellos[r], a, b);

@@ -41,40 +41,42 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 
 enum { HKI_RELAXED = 2 }; /* a value of `strict`, besides 0 and 1 */
 
+/* It is sent as it is, and has no padding. Fields with a star must match on all ranks. */
 typedef struct hki_handshake_hello {
-    uint32_t version, wire;
+    uint32_t version, wire; /* both* */
     int32_t pid;
-    uint32_t quota_cpus; /* of its cgroup; 0: none */
-    uint32_t transport;
-    uint16_t strict, device_pool_log2;
-    uint8_t slots;
-    hki_threads threads; /* of hki_threads_read */
-    uint16_t shares; /* has a memory file that others can map */
+    uint32_t quota_cpus;       /* of its cgroup; 0: none */
+    uint32_t transport;        /* 0 auto, 1 shm, 2 tcp, 3 ib* */
+    uint16_t strict;           /* determinism*: 0 run, 1 strict, 2 relaxed */
+    uint16_t device_pool_log2; /* of HOCKET_DEVICE_POOL* */
+    uint8_t slots;             /* HOCKET_SLOTS* */
+    hki_threads threads;       /* of hki_threads_read */
+    uint16_t shares;           /* has a memory file that others can map */
     uint16_t copy_profile;
-    uint32_t slot_bytes, eager_limit;
-    uint64_t host_key, token, nonce, machine, forced_hash;
-    char host[64], bell[32], forced[48];
-    uint32_t numa_node, l3; /* hki_topology_locate */
-    uint64_t cgroup;        /* that has the quota */
-    uint8_t address[HKI_ADDRESSES][16];
-    uint64_t mask[16]; /* CPUs it may run on */
-    uint8_t key[32];   /* the job's, from rank 0, which alone also sends a nonce */
-    uint16_t ciphers;  /* hki_crypto_load */
-    uint16_t security; /* HOCKET_SECURITY, see hki_security */
+    uint64_t host_key, token, nonce;
+    uint32_t slot_bytes, eager_limit; /* both*; 0 slot bytes: the default */
+    uint64_t machine;
+    char host[64], bell[32], forced[48]; /* the last is the start of the algorithm override */
+    uint32_t numa_node, l3;              /* hki_topology_locate */
+    uint64_t cgroup;                     /* that has the quota */
+    uint8_t address[HKI_ADDRESSES][16];  /* IPv6 or IPv4-mapped */
+    uint64_t mask[16];                   /* CPUs it may run on, modulo 1,024 */
+    uint64_t forced_hash;                /* of the algorithm override* */
+    uint8_t key[32];                     /* the job's, from rank 0, which alone sends a nonce */
+    uint16_t ciphers;  /* 1 not known yet, 2 AES-GCM with VAES, 4 AES-OCB, 8 AES-GCM, 16 ChaCha20 */
+    uint16_t security; /* HOCKET_SECURITY*: 0 default, 1 secret, 2 private, 3 off */
     uint32_t job_rank; /* hki_launcher_rank, or else as a framework counts */
     uint64_t pids;     /* in which namespace pid is its number; 0: not known */
     uint64_t heads;    /* hki_engine_heads */
 } hki_handshake_hello;
-_Static_assert(sizeof(hki_handshake_hello) == HKI_HANDSHAKE_HELLO, "a table is read in its place");
+_Static_assert(sizeof(hki_handshake_hello) == HKI_HANDSHAKE_HELLO, "see protocol.md");
 
-void hki_handshake_pack_hello(const hki_handshake_hello *, uint8_t out[HKI_HANDSHAKE_HELLO]);
-/* Reads a table of hellos into hellos[ranks], which may be its own memory; this rank has sent
- * `mine`. HK_BOOT with a reason if the table is not whole, or if a setting differs that would make
- * ranks choose differently. Then the reason names the first rank that differs from rank 0, with
- * both values. */
-hk_status hki_handshake_read_hellos(const uint8_t *table, size_t bytes, uint32_t ranks,
-                                    uint32_t rank, const uint8_t mine[HKI_HANDSHAKE_HELLO],
-                                    hki_handshake_hello *hellos, char reason[160]);
+/* Checks the received hellos[ranks], and makes their text safe to print; this rank has sent `mine`.
+ * HK_BOOT with a reason if that is not among them, or if a setting differs that would make ranks
+ * choose differently. Then the reason names the first rank that differs from rank 0, with both
+ * values. */
+hk_status hki_handshake_check_hellos(hki_handshake_hello *hellos, uint32_t ranks, uint32_t rank,
+                                     const hki_handshake_hello *mine, char reason[160]);
 
 /* The rest is for hellos that were read without an error. The lowest rank on the host of `rank`. */
 uint32_t hki_handshake_leader(const hki_handshake_hello *, uint32_t rank);

@@ -4,7 +4,7 @@
 #include "base/wire.h"
 #include "test.h"
 
-enum { RANKS = 4, ME = 2, ROW = HKI_HANDSHAKE_HELLO };
+enum { RANKS = 4, ME = 2 };
 
 static void heads(void **state)
 {
@@ -75,11 +75,8 @@ static void describe(hki_handshake_hello hellos[RANKS])
 static hk_status exchange(const hki_handshake_hello sent[RANKS], hki_handshake_hello got[RANKS],
                           char reason[160])
 {
-    uint8_t table[RANKS * ROW], mine[ROW];
-    for (uint32_t r = 0; r < RANKS; r++)
-        hki_handshake_pack_hello(&sent[r], table + r * ROW);
-    hki_handshake_pack_hello(&sent[ME], mine);
-    return hki_handshake_read_hellos(table, sizeof table, RANKS, ME, mine, got, reason);
+    memcpy(got, sent, RANKS * sizeof *got);
+    return hki_handshake_check_hellos(got, RANKS, ME, &sent[ME], reason);
 }
 
 static void ranks_that_agree(void **state)
@@ -133,37 +130,25 @@ static void settings_that_differ(void **state)
 
 static void hostile_bytes(void **state)
 {
-    uint8_t table[RANKS * ROW], mine[ROW];
     hki_handshake_hello h[RANKS], got[RANKS];
     char reason[160];
     describe(h);
-    hki_handshake_pack_hello(&h[ME], mine);
-    memset(table, 0xff, sizeof table);
-    memcpy(table + ME * ROW, mine, ROW);
-    assert_int_equal(hki_handshake_read_hellos(table, sizeof table, RANKS, ME, mine, got, reason),
-                     HK_BOOT);
+    memset(got, 0xff, sizeof got);
+    got[ME] = h[ME];
+    assert_int_equal(hki_handshake_check_hellos(got, RANKS, ME, &h[ME], reason), HK_BOOT);
     assert_non_null(strstr(reason, "version differs: 429496.72.95 (wire 4294967295) on rank 0 ("));
 }
 
 /* Whoever answers as the host sends a table in which this rank does not find itself. */
 static void a_table_of_others(void **state)
 {
-    uint8_t table[RANKS * ROW], mine[ROW];
     hki_handshake_hello h[RANKS], got[RANKS];
     const char *sentence = "the table of all ranks does not contain what rank 2 sent";
     char reason[160];
     describe(h);
-    for (uint32_t r = 0; r < RANKS; r++)
-        hki_handshake_pack_hello(&h[r], table + r * ROW);
-    memcpy(mine, table + ME * ROW, ROW);
-    for (size_t bytes = 0; bytes < sizeof table; bytes += ROW / 2) {
-        assert_int_equal(hki_handshake_read_hellos(table, bytes, RANKS, ME, mine, got, reason),
-                         HK_BOOT);
-        assert_string_equal(reason, sentence);
-    }
-    table[ME * ROW + 16] = 7; /* its transport */
-    assert_int_equal(hki_handshake_read_hellos(table, sizeof table, RANKS, ME, mine, got, reason),
-                     HK_BOOT);
+    memcpy(got, h, sizeof got);
+    got[ME].transport = 7;
+    assert_int_equal(hki_handshake_check_hellos(got, RANKS, ME, &h[ME], reason), HK_BOOT);
     assert_string_equal(reason, sentence);
 }
 

@@ -180,21 +180,15 @@ static hk_status agree_on_job(hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
 static hk_status exchange_hellos(hki_handshake *h, hki_handshake_hello *mine,
                                  char text[HKI_RENDEZVOUS_TEXT])
 {
-    const size_t bytes = h->ranks * (size_t)HKI_HANDSHAKE_HELLO;
-    uint8_t packed[HKI_HANDSHAKE_HELLO], *table = (uint8_t *)h->hellos;
     char here[64], there[64];
     hki_rendezvous_ends(h->rendezvous, here, there);
     fill_hello(h, here, mine);
-    hki_handshake_pack_hello(mine, packed);
-    hk_status status = hki_peers_all_gather(h, packed, table, sizeof packed, text);
-    if (!status)
-        status = hki_handshake_read_hellos(table, bytes, h->ranks, h->rank, packed, h->hellos,
-                                           text);
+    hk_status status = hki_peers_all_gather(h, mine, h->hellos, sizeof *mine, text);
+    if (!status) status = hki_handshake_check_hellos(h->hellos, h->ranks, h->rank, mine, text);
     if (!status) status = hki_separate_clones(h, text);
     if (!status) status = agree_on_job(h, text);
-    if (status) explicit_bzero(table, bytes);
+    if (status) explicit_bzero(h->hellos, h->ranks * sizeof *mine);
     explicit_bzero(mine->key, sizeof mine->key);
-    explicit_bzero(packed, sizeof packed);
     if (!status && !h->job->here) order_addresses(h, there);
     for (uint32_t r = 0; !status && r < h->ranks; r++) {
         fill_peer(&h->hellos[r], &h->peers[r]);

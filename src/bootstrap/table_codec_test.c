@@ -68,7 +68,7 @@ static void pack_hello(uint32_t rank, uint8_t out[HKI_HANDSHAKE_HELLO])
     hki_address_pack("fd00::", hello.address[1]);
     hki_put16(hello.address[0] + 14, (uint16_t)rank);
     hki_put16(hello.address[1] + 14, (uint16_t)rank);
-    hki_handshake_pack_hello(&hello, out);
+    memcpy(out, &hello, sizeof hello);
 }
 
 static void the_root_of_1024_hosts_sends_under_100_mb(void **state)

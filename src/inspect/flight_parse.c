@@ -9,19 +9,10 @@
 #include <signal.h>
 
 #define MAX_RANKS (1U << 20)
-#define SANITIZE(text) sanitize(text, sizeof(text))
-
-static void sanitize(char *text, size_t capacity)
-{
-    uint8_t copy[sizeof(((hk_flight_failure *)0)->text)];
-    HKI_ASSERT(capacity <= sizeof copy);
-    memcpy(copy, text, capacity);
-    hki_get_text(copy, text, capacity);
-}
 
 static void check_peer(hk_flight_peer *peer)
 {
-    SANITIZE(peer->host);
+    HKI_SANITIZE(peer->host);
     if (peer->state >= HK_FLIGHT_STATES) peer->state = HK_FLIGHT_UNKNOWN;
 }
 
@@ -87,10 +78,10 @@ static void read_context(hk_flight_context *c, const uint8_t *bytes)
     memcpy(c, bytes, sizeof *c);
     if (*c->stack) c->threads = (hk_flight_threads){0};
     for (hk_flight_site *site = c->sites; site < c->sites + HK_FLIGHT_SITES; site++) {
-        SANITIZE(site->function);
-        SANITIZE(site->data);
-        SANITIZE(site->group);
-        SANITIZE(site->line);
+        HKI_SANITIZE(site->function);
+        HKI_SANITIZE(site->data);
+        HKI_SANITIZE(site->group);
+        HKI_SANITIZE(site->line);
     }
 }
 
@@ -106,8 +97,8 @@ static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const u
     memcpy(h, bytes, hki_min(len, sizeof *h));
     uint64_t last_ns = 0;
     for (; s < h->samples + HK_FLIGHT_SAMPLES; s++) {
-        SANITIZE(s->activity);
-        SANITIZE(s->line);
+        HKI_SANITIZE(s->activity);
+        HKI_SANITIZE(s->line);
         s->stack.frames[sizeof s->stack.frames - 1] = 0;
         const uint32_t thread = f->context.threads.samples[s - h->samples];
         if (s->last_ns <= last_ns || (thread && thread != f->context.threads.worker)) continue;
@@ -122,10 +113,10 @@ static void read_history(hk_flight *f, const uint8_t *bytes, size_t len, const u
     }
     for (size_t i = 0; i < HK_FLIGHT_PATHS; i++)
         hki_path_sanitize(&h->paths[i]);
-    SANITIZE(h->bootstrap.listens);
-    SANITIZE(h->bootstrap.dials);
-    SANITIZE(h->bootstrap.error);
-    SANITIZE(h->message);
+    HKI_SANITIZE(h->bootstrap.listens);
+    HKI_SANITIZE(h->bootstrap.dials);
+    HKI_SANITIZE(h->bootstrap.error);
+    HKI_SANITIZE(h->message);
 }
 
 /* Records and failure reports have only the text of an exception. So these words, which releases
@@ -166,15 +157,15 @@ hk_flight *hki_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TE
     }
     uint8_t ops[UINT8_MAX + 1];
     map_ops(&h, ops);
-    SANITIZE(h.host);
-    SANITIZE(h.program);
-    SANITIZE(h.exception);
-    SANITIZE(h.name);
-    SANITIZE(h.stage);
+    HKI_SANITIZE(h.host);
+    HKI_SANITIZE(h.program);
+    HKI_SANITIZE(h.exception);
+    HKI_SANITIZE(h.name);
+    HKI_SANITIZE(h.stage);
     for (size_t i = 0; i < HK_FLIGHT_TAG_NAMES; i++)
-        SANITIZE(h.tag_names[i].name);
-    SANITIZE(h.failure.reason);
-    SANITIZE(h.failure.text);
+        HKI_SANITIZE(h.tag_names[i].name);
+    HKI_SANITIZE(h.failure.reason);
+    HKI_SANITIZE(h.failure.text);
     check_peer(&h.failure.culprit);
     check_peer(&h.failure.reporter);
     h.failure.call.op = ops[h.failure.call.op];
