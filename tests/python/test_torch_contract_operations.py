@@ -136,18 +136,15 @@ def test_invalid_lists_raise_and_leave_the_group_usable(tmp_path):
 
 def unlike_tensors(rank, ranks, place):
     g = start(rank, ranks, place)
-    for other in torch.ones(2), torch.ones(1, dtype=torch.float64):
-        both = [torch.ones(1), other]
-        if ON_GLOO:
-            with pytest.raises(RuntimeError):
-                g.allreduce(both)
-        else:
-            g.allreduce(both).wait()
-            assert all((t == 2).all() for t in both)
+    for other in torch.ones(2), torch.ones(1, 1), torch.ones(1, dtype=torch.float64):
+        with pytest.raises(RuntimeError if ON_GLOO else hocket.Invalid):
+            g.allreduce([torch.ones(1), other])
+    g.allreduce([x := torch.ones(1)]).wait()
+    assert x.item() == ranks
     stop()
 
 
-def test_all_reduce_of_unlike_tensors_reduces_each_as_in_0_2(tmp_path):
+def test_all_reduce_of_unlike_tensors_is_refused(tmp_path):
     run(2, tmp_path, unlike_tensors)
 
 

@@ -156,6 +156,7 @@ def overloads(rank, ranks, place):
     a, b, c = torch.ones(2), torch.ones(2), torch.ones(2)
     for detail, call in [
         ("2 entries in 'tensors'", lambda: g.allreduce([a, b])),
+        ("2 entries in 'tensors'", lambda: g.allreduce([a, torch.ones(1)])),
         ("2 entries in 'tensors'", lambda: g.broadcast([a, b])),
         ("2 entries in 'tensors'", lambda: g.reduce([a, b])),
         ("2 entries in 'tensors'", lambda: g.send([a, b], 1 - rank, 0)),
@@ -186,9 +187,6 @@ def overloads(rank, ranks, place):
     b += rank
     g.broadcast(b, 1).wait()
     assert a.tolist() == b.tolist() == [2, 2]
-    unlike = [torch.ones(1), torch.ones(2)]  # as in 0.2, each is reduced by itself
-    g.allreduce(unlike).wait()
-    assert torch.cat(unlike).tolist() == [2, 2, 2]
     g.barrier(timeout=limit).wait()
     finish()
 

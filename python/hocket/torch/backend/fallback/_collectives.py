@@ -300,12 +300,9 @@ class Collectives:
     def _allreduce_any(self, tensors: LT, opts: Any) -> HocketWork:
         t = tensors[0]
         if len(tensors) != 1:
-            # Gloo also reduces across a list of like tensors, and rejects any other list.
-            if all(u.dtype is t.dtype and u.shape == t.shape for u in tensors):
-                feature = f"{len(tensors)} entries in 'tensors'"
-                remedy = "call allreduce_coalesced to reduce each by itself"
-                raise unsupported(self._rank, "all_reduce", feature, remedy)
-            return self.allreduce_coalesced(tensors, opts)
+            feature = f"{len(tensors)} entries in 'tensors'"
+            remedy = "call allreduce_coalesced to reduce each by itself"
+            raise unsupported(self._rank, "all_reduce", feature, remedy)
         if t.is_sparse:
             finish, inputs = _sparse.start(self, tensors, opts)
             if not getattr(opts, "asyncOp", True):

@@ -68,14 +68,6 @@ at::Tensor reduce_locally(at::TensorList tensors, c10d::ReduceOp::RedOpType op)
     return result;
 }
 
-bool are_alike(at::TensorList tensors)
-{
-    return std::all_of(tensors.begin(), tensors.end(), [&](const at::Tensor &tensor) {
-        return tensor.scalar_type() == tensors[0].scalar_type() &&
-               tensor.sizes() == tensors[0].sizes();
-    });
-}
-
 using EncodedCalls = c10::SmallVector<std::pair<hk_call, hk_options>, 2>;
 
 BaseWorkPtr issue_encoded(Operation &op, EncodedCalls &calls)
@@ -99,9 +91,8 @@ BaseWorkPtr issue_encoded(Operation &op, EncodedCalls &calls)
 
 BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &options)
 {
-    if (!tensors.empty() && tensors[0].is_sparse()) return allreduce_sparse(tensors, options);
-    // Gloo refuses such lists. Release 0.2 reduced each tensor by itself.
-    if (tensors.empty() || !are_alike(tensors)) return allreduce_coalesced(tensors, {options});
+    if (tensors.empty()) Caller{rank_, "all_reduce"}.fail(HK_INVALID, "no tensors: pass one");
+    if (tensors[0].is_sparse()) return allreduce_sparse(tensors, options);
     if (options.asyncOp &&
         (watches_buckets || tensors[0].numel() * tensors[0].element_size() >= min_watched_bytes))
         watch_bucket(tensors[0]);
@@ -109,6 +100,10 @@ BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &o
     if (tensors.size() == 1) return op.issue(all_reduce_call(op, tensors[0], options.reduceOp));
     // As in Gloo, each tensor receives the reduction of all tensors of all ranks.
     check_tensors(op, tensors, tensors[0]);
+    for (const at::Tensor &tensor : tensors)
+        if (tensor.sizes() != tensors[0].sizes())
+            op.fail(HK_INVALID, "tensors of shapes ", tensors[0].sizes(), " and ", tensor.sizes(),
+                    ": call allreduce_coalesced to reduce each by itself");
     reduction(op, tensors[0].scalar_type(), options.reduceOp);
     const at::Tensor local = op.buffers().combined(
         tensors,
