@@ -38,21 +38,19 @@ inline const Tensors &single_list(const Caller &caller, const TensorLists &lists
     return lists[0];
 }
 
-// The sizes of a list of blocks, in hocket's elements.
-struct Blocks {
-    size_t total = 0;
-    size_t before_own = 0; // the offset of this rank's block
-    bool are_equal = true;
+// Returns how many of hocket's elements these have together.
+inline size_t total_count(at::TensorList tensors, const ElementType &type)
+{
+    size_t count = 0;
+    for (const at::Tensor &tensor : tensors)
+        count += type.count(tensor);
+    return count;
+}
 
-    Blocks(at::TensorList blocks, const ElementType &type, int rank)
-    {
-        for (size_t r = 0; r < blocks.size(); r++) {
-            if (r == static_cast<size_t>(rank)) before_own = total;
-            total += type.count(blocks[r]);
-            are_equal &= blocks[r].numel() == blocks[0].numel();
-        }
-    }
-};
+inline bool have_equal_sizes(at::TensorList blocks)
+{
+    return std::ranges::all_of(blocks, [&](auto &b) { return b.numel() == blocks[0].numel(); });
+}
 
 // Returns the count array of a vector operation.
 inline const size_t *counts_of(Operation &op, at::TensorList blocks, const ElementType &type)
@@ -63,14 +61,21 @@ inline const size_t *counts_of(Operation &op, at::TensorList blocks, const Eleme
     return counts;
 }
 
+// Returns where this rank's block begins in the whole, in bytes. The whole is one tensor of equal
+// blocks, or has as many tensors for each rank as `block` has.
+inline size_t own_offset(const Operation &op, at::TensorList whole, at::TensorList block)
+{
+    return whole.size() == 1 ? op.rank * block[0].nbytes()
+                             : total_bytes(whole.slice(0, op.rank * block.size()));
+}
+
 // The buffers of an operation between a whole and this rank's block of it. In place, the block is
-// at `offset` in the whole. Any other overlap is resolved by a copy. Sizes are in bytes.
+// at own_offset() in the whole. Any other overlap is resolved by a copy.
 struct Transfer {
     const void *send;
     void *recv;
 
-    static Transfer to_whole(Operation &op, at::TensorList block, size_t block_bytes,
-                             at::TensorList whole, size_t whole_bytes, size_t offset)
+    static Transfer to_whole(Operation &op, at::TensorList block, at::TensorList whole)
     {
         // In place, a gather only reads this rank's tensor of a list.
         const auto is_block = [&](const at::Tensor &tensor) { return tensor.is_same(block[0]); };
@@ -78,19 +83,16 @@ struct Transfer {
                               std::ranges::count_if(whole, is_block) == 1;
         char *recv = static_cast<char *>(
             op.buffers().output(op, whole, in_place ? &whole[op.rank] : nullptr));
-        const void *send = op.buffers().input(block);
-        return {op.buffers().without_overlap(send, block_bytes, recv, whole_bytes, recv + offset),
-                recv};
+        const void *own = recv + own_offset(op, whole, block);
+        return {op.buffers().without_overlap(block, recv, total_bytes(whole), own), recv};
     }
 
-    static Transfer to_block(Operation &op, at::TensorList whole, size_t whole_bytes,
-                             at::TensorList block, size_t block_bytes, size_t offset)
+    static Transfer to_block(Operation &op, at::TensorList whole, at::TensorList block)
     {
         char *recv = static_cast<char *>(op.buffers().output(op, block));
-        const void *send = op.buffers().input(whole);
         const auto *in_place = reinterpret_cast<const void *>(reinterpret_cast<uintptr_t>(recv) -
-                                                              offset);
-        return {op.buffers().without_overlap(send, whole_bytes, recv, block_bytes, in_place), recv};
+                                                              own_offset(op, whole, block));
+        return {op.buffers().without_overlap(whole, recv, total_bytes(block), in_place), recv};
     }
 };
 

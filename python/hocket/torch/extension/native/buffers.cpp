@@ -56,14 +56,6 @@ bool are_adjacent(at::TensorList tensors)
     return true;
 }
 
-size_t total_bytes(at::TensorList tensors)
-{
-    size_t bytes = 0;
-    for (const at::Tensor &tensor : tensors)
-        bytes += tensor.nbytes();
-    return bytes;
-}
-
 bool overlap(const void *a, size_t a_bytes, const void *b, size_t b_bytes)
 {
     const auto a_begin = reinterpret_cast<uintptr_t>(a), b_begin = reinterpret_cast<uintptr_t>(b);
@@ -200,6 +192,14 @@ void check_writable(const Caller &caller, const at::Tensor &tensor)
         if (tensor.stride(d) == 0 && tensor.size(d) > 1)
             caller.fail(HK_INVALID, "an output is expanded (shape ", tensor.sizes(), ", strides ",
                         tensor.strides(), "), so its elements share memory: clone it");
+}
+
+size_t total_bytes(at::TensorList tensors)
+{
+    size_t bytes = 0;
+    for (const at::Tensor &tensor : tensors)
+        bytes += tensor.nbytes();
+    return bytes;
 }
 
 void Buffers::begin(Operation &operation)
@@ -396,9 +396,11 @@ void Buffers::copy_later(const Caller &caller, const void *source, at::TensorLis
     report(tensors, Access::staged_write);
 }
 
-const void *Buffers::without_overlap(const void *send, size_t send_bytes, const void *recv,
-                                     size_t recv_bytes, const void *in_place)
+const void *Buffers::without_overlap(at::TensorList tensors, const void *recv, size_t recv_bytes,
+                                     const void *in_place)
 {
+    const void *send = input(tensors);
+    const size_t send_bytes = total_bytes(tensors);
     if (!send_bytes || send == in_place || !overlap(send, send_bytes, recv, recv_bytes))
         return send;
     operation_->order({send, send_bytes, Access::staged_read});

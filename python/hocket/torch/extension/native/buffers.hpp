@@ -20,6 +20,7 @@ class Operation;
 void check_tensors(const Caller &, at::TensorList, const at::Tensor &like);
 // Throws for an expanded tensor, whose elements share memory.
 void check_writable(const Caller &, const at::Tensor &);
+size_t total_bytes(at::TensorList);
 
 // Hides the backend's own tensor operations from autograd, and from Python unless `with_python`.
 class InternalDispatch {
@@ -56,9 +57,9 @@ class Buffers {
     void *interleaved_output(const Caller &, at::TensorList, at::TensorList inputs, size_t blocks);
     // Lets copy_back() fill these tensors too, from the consecutive elements at `source`.
     void copy_later(const Caller &, const void *source, at::TensorList);
-    // Returns `send`, or a copy if it overlaps `recv` other than by being equal to `in_place`.
-    const void *without_overlap(const void *send, size_t send_bytes, const void *recv,
-                                size_t recv_bytes, const void *in_place);
+    // Like input(), but copies if it overlaps `recv` other than by being at `in_place`.
+    const void *without_overlap(at::TensorList, const void *recv, size_t recv_bytes,
+                                const void *in_place);
     // Returns the outputs of a coalesced call, where output i belongs to input i % inputs.size().
     // Temporaries replace those that may share memory with another input or its outputs. As in
     // Gloo, all inputs are then read first, and the outputs written in order: the first of their

@@ -16,36 +16,24 @@ hk_call all_reduce_call(Operation &op, at::TensorList tensors, const c10d::Reduc
     void *data = op.buffers().input_output(op, tensors);
     return {.send = data,
             .recv = data,
-            .count = Blocks(tensors, type, 0).total,
+            .count = total_count(tensors, type),
             .dtype = type.dtype,
             .op = type.op,
             .operation = HK_ALL_REDUCE};
 }
 
-hk_call reduce_scatter_call(Operation &op, const at::Tensor &output, const at::Tensor &input,
-                            int ranks, const c10d::ReduceOp &reduce_op)
+// `inputs` is the whole of one output, or has a whole of the same type for each of several.
+hk_call reduce_scatter_call(Operation &op, at::TensorList outputs, at::TensorList inputs, int ranks,
+                            const c10d::ReduceOp &reduce_op)
 {
-    check_whole(op, input, "input", output, "output", ranks);
-    const Reduction type = reduction(op, output.scalar_type(), reduce_op);
-    const auto [send, recv] = Transfer::to_block(op, input, input.nbytes(), output, output.nbytes(),
-                                                 op.rank * output.nbytes());
+    const Reduction type = reduction(op, outputs[0].scalar_type(), reduce_op);
+    const auto [send, recv] = outputs.size() == 1
+                                  ? Transfer::to_block(op, inputs, outputs)
+                                  : Transfer{op.buffers().interleaved_input(inputs, ranks),
+                                             op.buffers().output(op, outputs)};
     return {.send = send,
             .recv = recv,
-            .count = type.count(output),
-            .dtype = type.dtype,
-            .op = type.op,
-            .operation = HK_REDUCE_SCATTER};
-}
-
-// The same for several pairs of one type.
-hk_call packed_reduce_scatter_call(Operation &op, at::TensorList outputs, at::TensorList inputs,
-                                   int ranks, const c10d::ReduceOp &reduce_op)
-{
-    if (inputs.size() == 1) return reduce_scatter_call(op, outputs[0], inputs[0], ranks, reduce_op);
-    const Reduction type = reduction(op, inputs[0].scalar_type(), reduce_op);
-    return {.send = op.buffers().interleaved_input(inputs, ranks),
-            .recv = op.buffers().output(op, outputs),
-            .count = Blocks(outputs, type, 0).total,
+            .count = total_count(outputs, type),
             .dtype = type.dtype,
             .op = type.op,
             .operation = HK_REDUCE_SCATTER};
@@ -141,6 +129,7 @@ BaseWorkPtr Backend::reduce_parts(const std::vector<Part> &parts, const at::Tens
         options.wire = wire.c_str();
         if (algorithm) options.algorithm = algorithm->c_str();
         if (residual && residual->numel()) options.residual = op.buffers().residual(op, *residual);
+        if (scatters) check_whole(op, input, "input", output, "output", size_);
         calls.emplace_back(scatters ? reduce_scatter_call(op, output, input, size_, common.reduceOp)
                                     : all_reduce_call(op, output, common.reduceOp),
                            options);
@@ -176,17 +165,10 @@ BaseWorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &input_lists,
     op.check_single(outputs, "outputs");
     const at::Tensor &output = outputs[0];
     check_blocks(op, inputs, "part", output, "output");
+    if (have_equal_sizes(inputs))
+        return op.issue(reduce_scatter_call(op, output, inputs, size_, options.reduceOp));
     const Reduction type = reduction(op, output.scalar_type(), options.reduceOp);
-    const Blocks blocks(inputs, type, rank_);
-    const Transfer data = Transfer::to_block(op, inputs, type.bytes(blocks.total), output,
-                                             output.nbytes(), type.bytes(blocks.before_own));
-    if (blocks.are_equal)
-        return op.issue({.send = data.send,
-                         .recv = data.recv,
-                         .count = type.count(output),
-                         .dtype = type.dtype,
-                         .op = type.op,
-                         .operation = HK_REDUCE_SCATTER});
+    const Transfer data = Transfer::to_block(op, inputs, output);
     const size_t *counts = counts_of(op, inputs, type);
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_reduce_scatter_v(data.send, data.recv, counts, nullptr, type.dtype, type.op, comm,
@@ -199,6 +181,7 @@ BaseWorkPtr Backend::_reduce_scatter_base(at::Tensor &output, at::Tensor &input,
 {
     Operation op(*this, "reduce_scatter", c10d::OpType::_REDUCE_SCATTER_BASE, input, output,
                  options);
+    check_whole(op, input, "input", output, "output", size_);
     return op.issue(reduce_scatter_call(op, output, input, size_, options.reduceOp));
 }
 
@@ -213,8 +196,8 @@ BaseWorkPtr Backend::reduce_scatter_tensor_coalesced(Tensors &outputs, Tensors &
     const auto plan = op.plan_packing(inputs, 1, /*sums=*/true);
     const Tensors targets = op.buffers().without_aliases(op, outputs, inputs);
     for (const auto &indices : plan)
-        calls.push_back(packed_reduce_scatter_call(
-            op, subset(targets, indices), subset(inputs, indices), size_, options.reduceOp));
+        calls.push_back(reduce_scatter_call(op, subset(targets, indices), subset(inputs, indices),
+                                            size_, options.reduceOp));
     return issue_all(op, calls);
 }
 

@@ -13,16 +13,13 @@ Tensors flatten(const TensorLists &lists)
     return flat;
 }
 
-// Gathers `inputs`, taken as one block, from every rank into `outputs`.
-hk_call all_gather_call(Operation &op, at::TensorList outputs, at::TensorList inputs, int ranks)
+// Gathers `inputs`, taken as one block, from every rank.
+hk_call all_gather_call(const Transfer &data, at::TensorList inputs)
 {
     const ElementType type = element_type(inputs[0].scalar_type());
-    const size_t count = Blocks(inputs, type, 0).total, bytes = type.bytes(count);
-    const auto [send, recv] = Transfer::to_whole(op, inputs, bytes, outputs, ranks * bytes,
-                                                 op.rank * bytes);
-    return {.send = send,
-            .recv = recv,
-            .count = count,
+    return {.send = data.send,
+            .recv = data.recv,
+            .count = total_count(inputs, type),
             .dtype = type.dtype,
             .operation = HK_ALL_GATHER};
 }
@@ -31,14 +28,9 @@ hk_call all_gather_call(Operation &op, at::TensorList outputs, at::TensorList in
 hk_call packed_all_gather_call(Operation &op, at::TensorList outputs, at::TensorList inputs,
                                int ranks)
 {
-    if (inputs.size() == 1) return all_gather_call(op, outputs, inputs, ranks);
-    const ElementType type = element_type(inputs[0].scalar_type());
+    if (inputs.size() == 1) return all_gather_call(Transfer::to_whole(op, inputs, outputs), inputs);
     void *recv = op.buffers().interleaved_output(op, outputs, inputs, ranks);
-    return {.send = op.buffers().input(inputs),
-            .recv = recv,
-            .count = Blocks(inputs, type, 0).total,
-            .dtype = type.dtype,
-            .operation = HK_ALL_GATHER};
+    return all_gather_call({op.buffers().input(inputs), recv}, inputs);
 }
 
 // Returns whether dimension 0 of each tensor splits evenly among the ranks, as Gloo requires.
@@ -80,15 +72,18 @@ const size_t *split_counts(Operation &op, const at::Tensor &tensor, const char *
     return counts;
 }
 
+// Only the root has outputs.
+Transfer gather_buffers(Operation &op, const at::Tensor &input, at::TensorList outputs, int root)
+{
+    if (root == op.rank) return Transfer::to_whole(op, input, outputs);
+    return {op.buffers().input(input), nullptr};
+}
+
 // all_to_all cannot be in place.
-Transfer exchange_buffers(Operation &op, at::TensorList outputs, at::TensorList inputs,
-                          const ElementType &type)
+Transfer exchange_buffers(Operation &op, at::TensorList outputs, at::TensorList inputs)
 {
     void *recv = op.buffers().output(op, outputs);
-    return {op.buffers().without_overlap(op.buffers().input(inputs),
-                                         type.bytes(Blocks(inputs, type, 0).total), recv,
-                                         type.bytes(Blocks(outputs, type, 0).total), nullptr),
-            recv};
+    return {op.buffers().without_overlap(inputs, recv, total_bytes(outputs), nullptr), recv};
 }
 
 BaseWorkPtr issue_all_to_all_v(Operation &op, const Transfer &data, const size_t *send_counts,
@@ -144,19 +139,17 @@ BaseWorkPtr Backend::allgather(TensorLists &output_lists, Tensors &inputs,
                         ", one per rank and input");
         check_like(op, inputs, inputs[0]);
         check_like(op, outputs, inputs[0]);
-        const hk_call call = all_gather_call(op, output_lists[0], inputs, size_);
+        const hk_call call = all_gather_call(Transfer::to_whole(op, inputs, output_lists[0]),
+                                             inputs);
         for (size_t i = 1; i < output_lists.size(); i++)
             op.buffers().copy_later(op, call.recv, output_lists[i]);
         return op.issue(call);
     }
     const at::Tensor &input = inputs[0];
     check_blocks(op, outputs, "output", input, "input");
+    const Transfer data = Transfer::to_whole(op, input, outputs);
+    if (have_equal_sizes(outputs)) return op.issue(all_gather_call(data, input));
     const ElementType type = element_type(input.scalar_type());
-    const Blocks blocks(outputs, type, rank_);
-    if (blocks.are_equal) return op.issue(all_gather_call(op, outputs, input, size_));
-    const Transfer data = Transfer::to_whole(op, input, input.nbytes(), outputs,
-                                             type.bytes(blocks.total),
-                                             type.bytes(blocks.before_own));
     const size_t *counts = counts_of(op, outputs, type);
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_all_gather_v(data.send, data.recv, counts, nullptr, type.dtype, comm, options,
@@ -188,7 +181,8 @@ BaseWorkPtr Backend::allgather_coalesced(TensorLists &output_lists, Tensors &inp
         TensorLists rows;
         for (int r = 0; r < size_; r++)
             rows.push_back(subset(at::TensorList(targets).slice(r * inputs.size()), indices));
-        calls.push_back(all_gather_call(op, flatten(rows), subset(inputs, indices), size_));
+        const Tensors own = subset(inputs, indices);
+        calls.push_back(all_gather_call(Transfer::to_whole(op, own, flatten(rows)), own));
     }
     return issue_all(op, calls);
 }
@@ -199,7 +193,7 @@ BaseWorkPtr Backend::_allgather_base(at::Tensor &output, at::Tensor &input,
     Operation op(*this, "all_gather", c10d::OpType::_ALLGATHER_BASE, input, output, options);
     check_whole(op, output, "output", input, "input", size_);
     if (behavior.results_by_rank && have_whole_rows(output, size_)) op.work().chunks = size_;
-    return op.issue(all_gather_call(op, output, input, size_));
+    return op.issue(all_gather_call(Transfer::to_whole(op, input, output), input));
 }
 
 BaseWorkPtr Backend::allgather_into_tensor_coalesced(Tensors &outputs, Tensors &inputs,
@@ -232,17 +226,9 @@ BaseWorkPtr Backend::gather(TensorLists &output_lists, Tensors &inputs,
     const at::Tensor &input = inputs[0];
     const ElementType type = op.own_count_type();
     const int root = op.checked_root(options.rootRank);
-    Transfer data{};
-    const size_t *counts = nullptr;
-    if (root == rank_) {
-        check_blocks(op, outputs, "output", input, "input");
-        const Blocks blocks(outputs, type, rank_);
-        data = Transfer::to_whole(op, input, input.nbytes(), outputs, type.bytes(blocks.total),
-                                  type.bytes(blocks.before_own));
-        counts = counts_of(op, outputs, type);
-    } else {
-        data.send = op.buffers().input(input);
-    }
+    if (root == rank_) check_blocks(op, outputs, "output", input, "input");
+    const Transfer data = gather_buffers(op, input, outputs, root);
+    const size_t *counts = root == rank_ ? counts_of(op, outputs, type) : nullptr;
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_gather_v(data.send, type.count(input), data.recv, counts, nullptr, type.dtype,
                            root, comm, options, request);
@@ -257,14 +243,8 @@ BaseWorkPtr Backend::gather_single(at::Tensor &output, at::Tensor &input,
     check_tensors(op, input, input);
     const ElementType type = element_type(input.scalar_type());
     const int root = op.checked_root(options.rootRank);
-    Transfer data{};
-    if (root == rank_) {
-        check_whole(op, output, "output", input, "input", size_);
-        data = Transfer::to_whole(op, input, input.nbytes(), output, output.nbytes(),
-                                  rank_ * input.nbytes());
-    } else {
-        data.send = op.buffers().input(input);
-    }
+    if (root == rank_) check_whole(op, output, "output", input, "input", size_);
+    const Transfer data = gather_buffers(op, input, output, root);
     return op.issue({.send = data.send,
                      .recv = data.recv,
                      .count = type.count(input),
@@ -287,9 +267,7 @@ BaseWorkPtr Backend::scatter(Tensors &outputs, TensorLists &input_lists,
     const size_t *counts = nullptr;
     if (root == rank_) {
         check_blocks(op, inputs, "input", output, "output");
-        const Blocks blocks(inputs, type, rank_);
-        data = Transfer::to_block(op, inputs, type.bytes(blocks.total), output, output.nbytes(),
-                                  type.bytes(blocks.before_own));
+        data = Transfer::to_block(op, inputs, output);
         counts = counts_of(op, inputs, type);
     } else {
         data.recv = op.buffers().output(op, output);
@@ -308,7 +286,7 @@ BaseWorkPtr Backend::alltoall_base(at::Tensor &output, at::Tensor &input,
     Operation op(*this, "all_to_all", c10d::OpType::ALLTOALL_BASE, input, output, options);
     const ElementType type = op.own_count_type();
     const size_t *send_counts = split_counts(op, input, "input", input_splits, type, size_);
-    const Transfer data = exchange_buffers(op, output, input, type);
+    const Transfer data = exchange_buffers(op, output, input);
     // With Gloo, other ranks may pass split sizes where this one does not.
     if (!behavior.optional_splits && output_splits.empty() && input_splits.empty() &&
         input.numel() == output.numel())
@@ -328,7 +306,7 @@ BaseWorkPtr Backend::alltoall(Tensors &outputs, Tensors &inputs,
     op.check_one_per_rank(outputs);
     op.check_one_per_rank(inputs);
     const ElementType type = op.own_count_type();
-    return issue_all_to_all_v(op, exchange_buffers(op, outputs, inputs, type),
+    return issue_all_to_all_v(op, exchange_buffers(op, outputs, inputs),
                               counts_of(op, inputs, type), counts_of(op, outputs, type),
                               type.dtype);
 }

@@ -13,7 +13,6 @@ struct ElementType {
     size_t parts; // hocket's elements in one of torch's: 2 for complex numbers
 
     size_t count(const at::Tensor &tensor) const { return tensor.numel() * parts; }
-    size_t bytes(size_t count) const { return count * hk_dtype_size(dtype); }
 };
 
 struct Reduction : ElementType {
