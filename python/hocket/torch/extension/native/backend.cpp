@@ -146,10 +146,11 @@ BaseWorkPtr Backend::send(Tensors &tensors, int destination, int tag)
     });
 }
 
-BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &tensors, int source,
-                             int tag)
+BaseWorkPtr Backend::recv(Tensors &tensors, int source, int tag)
 {
-    Operation op(*this, name, op_type, tensors, tensors, {});
+    const bool from_any = source == HK_ANY_SOURCE;
+    Operation op(*this, from_any ? "recvAnySource" : "recv",
+                 from_any ? c10d::OpType::RECVANYSOURCE : c10d::OpType::RECV, tensors, tensors, {});
     op.check_single(tensors, "outputs");
     check_tensors(op, tensors, tensors[0]);
     const ElementType type = element_type(tensors[0].scalar_type());
@@ -158,7 +159,7 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
     op.work().source = source;
     return op.issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
         hk_options options = untimed(common, tag);
-        if (source == HK_ANY_SOURCE) options.source = &op.work().source;
+        if (from_any) options.source = &op.work().source;
         const size_t count = type.count(tensors[0]);
         if (!behavior.short_messages)
             return hk_recv(data, count, type.dtype, source, comm, &options, request);
@@ -168,15 +169,9 @@ BaseWorkPtr Backend::receive(const char *name, c10d::OpType op_type, Tensors &te
     });
 }
 
-BaseWorkPtr Backend::recv(Tensors &tensors, int source, int tag)
-{
-    if (source == HK_ANY_SOURCE) return recvAnysource(tensors, tag);
-    return receive("recv", c10d::OpType::RECV, tensors, source, tag);
-}
-
 BaseWorkPtr Backend::recvAnysource(Tensors &tensors, int tag)
 {
-    return receive("recvAnySource", c10d::OpType::RECVANYSOURCE, tensors, HK_ANY_SOURCE, tag);
+    return recv(tensors, HK_ANY_SOURCE, tag);
 }
 
 } // namespace hocket

@@ -98,8 +98,6 @@ class Backend : public c10d::Backend {
     BaseWorkPtr barrier(const c10d::BarrierOptions &) override;
 
   private:
-    BaseWorkPtr receive(const char *name, c10d::OpType, Tensors &, int source, int tag);
-
     // Replaced ones stay, without their hk_comm, so that operations need no lock to find theirs.
     std::list<std::shared_ptr<Communicator>> communicators_;
     std::atomic<const std::shared_ptr<Communicator> *> communicator_{nullptr}; // the last of them
