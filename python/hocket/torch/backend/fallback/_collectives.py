@@ -226,7 +226,7 @@ class Collectives:
 
     def _reduction(self, opts: Any, t: Tensor, what: str, count: int) -> tuple[int, int, int]:
         """Likewise for reduction(), in an operation of ``count`` elements."""
-        checked = reduction(opts.reduceOp, t, what)
+        checked = reduction(getattr(opts, "reduceOp", _SUM), t, what)
         return (
             (CODES["u8"], 1, _HK_SUM)
             if self._behavior.untyped_empty_tensors and not count
@@ -326,7 +326,6 @@ class Collectives:
     @guarded("all_reduce_coalesced", tensors=Form.LIST)
     def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
         """Each in place, all at once."""
-        opts = opts if opts is not None else _c10d.AllreduceCoalescedOptions()
         targets, last = without_aliases(tensors, tensors, "all_reduce")
         issued = [self._reduced(t, opts, "all_reduce") for t in targets]
         return self._coalesced("hk_all_reduce", issued, tensors, tensors, opts, last)
@@ -405,11 +404,10 @@ class Collectives:
     def reduce(self, tensors: LT, opts: Any = None) -> HocketWork:
         """In place on the root; the others' tensors stay as they are."""
         t = tensors[0]
-        opts = opts if opts is not None else _c10d.ReduceOptions()
         check(t, "reduce")
         writable(t, "reduce")  # on every rank alike: else the others would be left in it
         code, parts, op = self._reduction(opts, t, "reduce", t.numel())
-        root = opts.rootRank
+        root = getattr(opts, "rootRank", 0)
         x, post = target(t, True, "reduce") if root == self._rank else (source(t), None)
         into = x.data_ptr() if root == self._rank else 0
         call = (x.data_ptr(), into, x.numel() * parts, code, op, root)
@@ -418,16 +416,10 @@ class Collectives:
     @guarded("reduce_scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
     def reduce_scatter(self, outs: LT, ins: LLT, opts: Any = None) -> HocketWork:
         """outs[0] becomes the reduction of ins[0][this rank]; the parts may differ in size."""
-        opts = opts if opts is not None else _c10d.ReduceScatterOptions()
         parts, out = ins[0], outs[0]
-        self._parts(parts, "reduce_scatter")
+        self._own_size(out, parts, "reduce_scatter", "output", "part")
         alike([out, *parts], "reduce_scatter")
         counts = [t.numel() for t in parts]
-        if out.numel() != counts[self._rank]:
-            raise Invalid(
-                f"rank {self._rank}: reduce_scatter: the output has {out.numel()} elements, "
-                f"this rank's part {counts[self._rank]}"
-            )
         code, of, op = self._reduction(opts, out, "reduce_scatter", sum(counts))
         at, held = joined(parts)
         y, post = target(out, False, "reduce_scatter")
@@ -438,7 +430,6 @@ class Collectives:
     @guarded("reduce_scatter_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes chunk ``rank`` of the reduction of in_, both taken as flat."""
-        opts = opts if opts is not None else _c10d.ReduceScatterOptions()
         call, keep, post = self._reduce_scattered(out, in_, opts)
         return self._go(opts, self._hold.hk_reduce_scatter, call, [out], keep, post, inputs=[in_])
 
@@ -455,7 +446,6 @@ class Collectives:
     @guarded("reduce_scatter_tensor", outputs=Form.LIST, inputs=Form.LIST)
     def reduce_scatter_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
-        opts = opts if opts is not None else _c10d.ReduceScatterOptions()
         return self._pairs(
             "hk_reduce_scatter", lambda o, i: self._reduce_scattered(o, i, opts), outs, ins, opts
         )
@@ -497,6 +487,8 @@ class Collectives:
             )
 
     def _own_size(self, t: Tensor, of_all: LT, what: str, side: str, other: str) -> None:
+        """Raises Invalid unless there is one block per rank, and this rank's has t's size."""
+        self._parts(of_all, what)
         if t.numel() != of_all[self._rank].numel():
             raise Invalid(
                 f"rank {self._rank}: {what}: the {side} has {t.numel()} elements, "
@@ -507,11 +499,7 @@ class Collectives:
     def broadcast(self, tensors: LT, opts: Any = None) -> HocketWork:
         """In place."""
         t = tensors[0]
-        root = 0
-        if isinstance(opts, int):
-            root, opts = opts, None
-        elif opts is not None:
-            root = opts.rootRank
+        root = opts if isinstance(opts, int) else getattr(opts, "rootRank", 0)
         check(t, "broadcast")
         writable(t, "broadcast")
         code, parts = self._type(t)
@@ -525,9 +513,8 @@ class Collectives:
     def allgather(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[0][r] becomes rank r's ins[0]; sizes may differ between ranks."""
         into, t = outs[0], ins[0]
-        self._parts(into, "all_gather")
-        alike([t, *into], "all_gather")
         self._own_size(t, into, "all_gather", "input", "output")
+        alike([t, *into], "all_gather")
         counts = [o.numel() for o in into]
         code, parts = movable(t) if any(counts) else self._type(t)
         at, held, post = spread(into, "all_gather", (t, into[self._rank]))
@@ -595,13 +582,11 @@ class Collectives:
         """On the root outs[0][r] becomes rank r's ins[0]; outs is empty elsewhere. Sizes may differ
         between ranks.
         """
-        opts = opts if opts is not None else _c10d.GatherOptions()
-        t, root = ins[0], opts.rootRank
+        t, root = ins[0], getattr(opts, "rootRank", 0)
         code, parts = self._own_count_type([t, *(outs[0] if root == self._rank else ())], "gather")
         x, at, held, post, into, counts = source(t), 0, None, None, [], None
         if root == self._rank:
             into = outs[0]
-            self._parts(into, "gather")
             self._own_size(t, into, "gather", "input", "output")
             at, held, post = spread(into, "gather", (t, into[self._rank]))
             counts = sizes([o.numel() for o in into], parts)
@@ -614,12 +599,10 @@ class Collectives:
         """outs[0] becomes the root's ins[0][this rank]; ins is empty elsewhere. Sizes may differ
         between ranks.
         """
-        opts = opts if opts is not None else _c10d.ScatterOptions()
-        out, root, at, held, counts = outs[0], opts.rootRank, 0, None, None
+        out, root, at, held, counts = outs[0], getattr(opts, "rootRank", 0), 0, None, None
         blocks = ins[0] if root == self._rank else []
         code, parts = self._own_count_type([out, *blocks], "scatter")
         if root == self._rank:
-            self._parts(ins[0], "scatter")
             self._own_size(out, ins[0], "scatter", "output", "input")
             at, held = joined(ins[0])
             counts = sizes([i.numel() for i in ins[0]], parts)
