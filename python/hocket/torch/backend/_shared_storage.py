@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import functools
 import weakref
 
 import torch
@@ -28,6 +29,7 @@ def allocate(memory: Memory, count: int, dtype: torch.dtype) -> Tensor:
     )
 
 
+@functools.cache
 def _tells_before() -> bool:
     """Do finalizers of a storage run before its memory is free, when the last to hold it is C++?
     Not in every torch.
@@ -44,16 +46,10 @@ def _tells_before() -> bool:
     return order == ["storage", "memory"]
 
 
-_safe: bool | None = None
-
-
 def _register(memory: Memory, storage: torch.UntypedStorage) -> str | None:
-    global _safe
     if extension := _build.loaded():
         return memory.register(storage, extension.before_free)
-    if _safe is None:
-        _safe = _tells_before()
-    if not _safe:
+    if not _tells_before():
         return (
             f"torch {torch.__version__} does not tell in time when a storage ends; "
             "use hocket.torch.empty"

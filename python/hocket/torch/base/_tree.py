@@ -8,7 +8,7 @@ use only pairs with rank 0, since a firewall may separate ranks that never commu
 from __future__ import annotations
 
 import ctypes
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from ..._handle import Handle
@@ -54,20 +54,18 @@ def ask_root(
     return result
 
 
-def minimum(handle: Handle, values: Sequence[int], timeout_us: int = 0) -> list[int]:
-    """Returns the minimum over all ranks of each value. Timeout 0 is the communicator's."""
-    array = ctypes.c_int32 * len(values)
+def first_ranks(handle: Handle, facts: dict[str, bool], timeout_us: int = 0) -> dict[str, int]:
+    """Returns, for each fact that holds on some rank, the lowest such rank.
 
-    def reduce(rows: list[bytes]) -> bytes:
+    Timeout 0 is the communicator's.
+    """
+    array = ctypes.c_int32 * len(facts)
+
+    def minimum(rows: list[bytes]) -> bytes:
         return bytes(array(*map(min, zip(*map(array.from_buffer_copy, rows)))))
 
-    return list(array.from_buffer_copy(ask_root(handle, bytes(array(*values)), reduce, timeout_us)))
-
-
-def first_ranks(handle: Handle, facts: dict[str, bool], timeout_us: int = 0) -> dict[str, int]:
-    """Returns, for each fact that holds on some rank, the lowest such rank."""
-    own = [handle.rank if holds else handle.ranks for holds in facts.values()]
-    first = minimum(handle, own, timeout_us)
+    own = array(*(handle.rank if holds else handle.ranks for holds in facts.values()))
+    first = array.from_buffer_copy(ask_root(handle, bytes(own), minimum, timeout_us))
     return {fact: rank for fact, rank in zip(facts, first) if rank < handle.ranks}
 
 
