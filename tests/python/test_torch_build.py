@@ -332,12 +332,7 @@ def test_the_digest_survives_strip_but_no_damage(server, tmp_path, option):
         ("cache", "torch-2", "torch-1", "it is for torch 1."),
         ("cache", "cpython-3", "cpython-2", "it is for cpython-2"),
         ("prefix/site/hocket.extension", "", "", f"{CACHE} names another folder"),
-        (
-            "prefix/share/hocket/torch",
-            r"\w+-glibc.*",
-            "0" * 16 + ".so",
-            "it is for another",
-        ),
+        ("cache", r"\w+(?=-glibc)", "0" * 16, "it is for another"),
     ],
 )
 def test_an_extension_of_another_build_is_used_or_named(machine, folder, old, new, reason):

@@ -275,8 +275,7 @@ def _why_unused(binary: Path) -> str:
 def _name_unusable() -> str:
     """Returns a sentence on the extension that came closest to being used, or "" without any."""
     reasons = dict(_rejected)
-    before_0_9 = Path(sysconfig.get_path("data"), "share", "hocket", "torch")
-    for cache in (*_caches(), *_environment_caches(), before_0_9):
+    for cache in (*_caches(), *_environment_caches()):
         for binary in _binaries_in(cache):
             if cache not in _caches() or not _is_current(binary):  # else it is rejected, or new
                 reasons.setdefault(binary, _why_unused(binary))
