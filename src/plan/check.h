@@ -43,8 +43,6 @@ typedef struct hki_check_report {
     uint64_t rounds, messages, busiest, total, remote_rounds, remote;
     uint32_t inline_slots; /* slots that an in-order walk of all ranks needs, a power of two; 0: no
                               number is enough */
-    bool by_reference;  /* no circle even if a send lasts until its message is read: messages may be
-                         passed by reference */
     bool rank_order;    /* every reduced block is a tree over the ranks in order */
     uint32_t roundings; /* at most so many lie one within the other: how often a value is rounded.
                            In rank order and 1: one reduction of all ranks */

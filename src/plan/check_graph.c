@@ -336,45 +336,12 @@ static bool walks_through(const hki_graph *g, uint32_t slots, uint8_t *done, uin
     return left == 0;
 }
 
-static uint32_t root_of(uint32_t *unit, uint32_t n)
-{
-    while (unit[n] != n)
-        n = unit[n] = unit[unit[n]];
-    return n;
-}
-
-/* A send and the reading of its message become one node; then hazards and orders must still be
- * without a circle. */
-static void measure_rendezvous(hki_graph *g)
-{
-    hki_edges e;
-    uint32_t *unit = NEW(g, g->nodes, uint32_t), *order = NEW(g, g->nodes, uint32_t), kept = 0;
-    if (!collect(g, &e, UINT32_MAX)) return;
-    for (uint32_t n = 0; n < g->nodes; n++)
-        unit[n] = n;
-    for (uint32_t m = 0; m < g->nmsgs; m++)
-        unit[root_of(unit, g->msgs[m].to)] = root_of(unit, g->msgs[m].from);
-    for (uint32_t k = 0; k < e.n; k++) {
-        const uint32_t from = root_of(unit, e.pair[k][0]), to = root_of(unit, e.pair[k][1]);
-        const bool message = g->rank_of[e.pair[k][0]] != g->rank_of[e.pair[k][1]];
-        if (!message && from == to) return;
-        if (message) continue;
-        e.pair[kept][0] = from;
-        e.pair[kept++][1] = to;
-    }
-    e.n = kept;
-    g->report->by_reference = sort(&e, order) == g->nodes;
-}
-
 void hki_graph_walk(hki_graph *g)
 {
     uint8_t *done = hki_graph_alloc(g, g->nodes + 1);
     uint32_t *at = NEW(g, g->ranks, uint32_t);
-    if (g->status) return;
-    if (walks_through(g, UINT32_MAX, done, at)) {
-        g->report->inline_slots = 2;
-        while (!walks_through(g, g->report->inline_slots, done, at))
-            g->report->inline_slots *= 2;
-    }
-    measure_rendezvous(g);
+    if (g->status || !walks_through(g, UINT32_MAX, done, at)) return;
+    g->report->inline_slots = 2;
+    while (!walks_through(g, g->report->inline_slots, done, at))
+        g->report->inline_slots *= 2;
 }

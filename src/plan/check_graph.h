@@ -68,7 +68,7 @@ bool hki_check_form(hki_graph *);                  /* check_form.c */
 bool hki_check_hazards(hki_graph *);               /* check_form.c */
 bool hki_graph_match(hki_graph *);                 /* check_graph.c: finds each reading's message */
 bool hki_graph_order(hki_graph *, uint32_t slots); /* check_graph.c: fills order */
-void hki_graph_walk(hki_graph *); /* check_graph.c: measures inline_slots, by_reference */
+void hki_graph_walk(hki_graph *);                  /* check_graph.c: measures inline_slots */
 /* check_value.c: runs the graph symbolically, compares the results. */
 bool hki_check_values(hki_graph *);
 

@@ -191,9 +191,6 @@ static void print_proven(const hki_plans *plans, const hki_check_report *report)
     else
         puts("in list order it gets stuck with any number of slots: for the event-driven executor "
              "only");
-    if (report->by_reference)
-        puts("a message may be passed by reference: sends that last until they are read make no "
-             "circle");
     if (report->rank_order && hki_op_reduces(call->op))
         printf("each result is %s in order\n",
                report->roundings <= 1 ? "one reduction over all ranks" : "a tree over the ranks");
