@@ -82,44 +82,18 @@ bool hki_frame_parse(const uint8_t i[HKI_FRAME_HEAD], size_t max_bytes, hki_fram
            f->bytes == hki_frame_payload_bytes(f->kind);
 }
 
-/* magic u32 | version u16 | welcome u16 | uid u64 | token u64 | from u32 | to u32 | channel u32 |
- * index u32 | waiting u16 | serial u16 | key u64 | sent u32 | received u32 | crc u32 */
-void hki_hello_pack(const hki_hello *h, uint8_t o[HKI_HELLO])
+void hki_hello_pack(const hki_hello *given, uint8_t o[HKI_HELLO])
 {
-    memset(o, 0, HKI_HELLO);
-    hki_put32(o, HELLO_MAGIC);
-    hki_put16(o + 4, HKI_WIRE_VERSION);
-    hki_put16(o + 6, (uint16_t)h->welcome);
-    hki_put64(o + 8, h->uid);
-    hki_put64(o + 16, h->token);
-    hki_put32(o + 24, h->from);
-    hki_put32(o + 28, h->to);
-    hki_put32(o + 32, h->channel);
-    hki_put32(o + 36, h->index);
-    hki_put16(o + 40, (uint16_t)h->waiting);
-    hki_put16(o + 42, h->serial);
-    hki_put64(o + 44, h->key);
-    hki_put32(o + 52, h->sent);
-    hki_put32(o + 56, h->received);
-    hki_put32(o + 60, hki_crc32c(o, 60));
+    hki_hello h = *given;
+    h.magic = HELLO_MAGIC;
+    h.version = HKI_WIRE_VERSION;
+    h.crc = hki_crc32c(&h, offsetof(hki_hello, crc));
+    memcpy(o, &h, sizeof h);
 }
 
 bool hki_hello_parse(const uint8_t i[HKI_HELLO], hki_hello *h)
 {
-    if (hki_get32(i) != HELLO_MAGIC || hki_get16(i + 4) != HKI_WIRE_VERSION ||
-        hki_get32(i + 60) != hki_crc32c(i, 60))
-        return false;
-    h->welcome = hki_get16(i + 6);
-    h->uid = hki_get64(i + 8);
-    h->token = hki_get64(i + 16);
-    h->from = hki_get32(i + 24);
-    h->to = hki_get32(i + 28);
-    h->channel = hki_get32(i + 32);
-    h->index = hki_get32(i + 36);
-    h->waiting = hki_get16(i + 40);
-    h->serial = hki_get16(i + 42);
-    h->key = hki_get64(i + 44);
-    h->sent = hki_get32(i + 52);
-    h->received = hki_get32(i + 56);
-    return h->welcome <= 3;
+    memcpy(h, i, sizeof *h);
+    return h->magic == HELLO_MAGIC && h->version == HKI_WIRE_VERSION && h->welcome <= 3 &&
+           h->crc == hki_crc32c(h, offsetof(hki_hello, crc));
 }

@@ -70,17 +70,22 @@ typedef struct hki_group_address {
     uint32_t from, to;
 } hki_group_address;
 
-typedef struct hki_hello {
+/* It is sent as it is. hki_hello_pack sets `magic`, `version` and `crc`. */
+typedef struct __attribute__((packed)) hki_hello {
+    uint32_t magic;
+    uint16_t version;
+    uint16_t welcome;    /* 0: hello; 1: welcome; 2: you are wrong here; 3: wait, the
+                            communicator does not exist here yet */
     uint64_t uid, token; /* communicator; the process that is meant */
     uint32_t from, to, channel,
         index;        /* index: of the sockets that the dialler's large messages go on */
-    uint32_t welcome; /* 0: hello; 1: welcome; 2: you are wrong here; 3: wait, the
-                         communicator does not exist here yet */
-    uint32_t waiting; /* hello: messages that wait for this connection */
+    uint16_t waiting; /* hello: messages that wait for this connection */
+    uint16_t serial;  /* hello: counts the link's sockets */
     uint64_t key; /* hello: names the key that the dialler proves to know; 0: it proves nothing */
     uint32_t sent, received; /* hello: messages on the link's earlier sockets (tcp_reopen.h) */
-    uint16_t serial;         /* hello: counts the link's sockets */
+    uint32_t crc;
 } hki_hello;
+_Static_assert(sizeof(hki_hello) == HKI_HELLO, "see protocol.md");
 
 /* Returns the length of a control frame's payload. */
 static inline uint32_t hki_frame_payload_bytes(uint8_t kind)

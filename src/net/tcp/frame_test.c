@@ -100,12 +100,13 @@ static void a_hello_comes_back_as_it_was(void **state)
 {
     for (uint32_t welcome = 0; welcome < 5; welcome++) {
         const hki_hello said = {
-            0x1122334455667788, 0x99aabbccddeeff00, 7, 8, 2, 3, welcome, 4, 5, 6, 9, 10};
+            0, 0, welcome, 0x1122334455667788, 0x99aabbccddeeff00, 7, 8, 2, 3, 4, 10, 5, 6, 9, 0};
         uint8_t bytes[HKI_HELLO];
         hki_hello h;
         hki_hello_pack(&said, bytes);
         assert_int_equal(hki_hello_parse(bytes, &h), welcome <= 3);
-        if (welcome <= 3) assert_memory_equal(&h, &said, offsetof(hki_hello, serial) + 2);
+        h.magic = h.version = h.crc = 0;
+        assert_memory_equal(&h, &said, sizeof h);
     }
 }
 

@@ -542,7 +542,8 @@ static void take_inbox(hki_link *l, size_t n)
 static bool answered(hki_link *l)
 {
     hki_hello h;
-    const ssize_t n = hki_link_get(l, l->reply + l->reply_bytes, HKI_HELLO - l->reply_bytes);
+    const ssize_t n = hki_seal_read_any(l->seal, l->fd, l->reply + l->reply_bytes,
+                                        HKI_HELLO - l->reply_bytes);
     if (n == -EBADMSG) corrupt(l);
     l->was_rejected |= n < 0;
     if (n < 0) hki_link_broke(l);
@@ -741,7 +742,7 @@ static ssize_t read_payload(hki_link *l, size_t *want)
     const size_t rest = l->frame[slot].bytes - l->got, beyond = l->seal ? 0 : 4 * HKI_FRAME_HEAD;
     uint8_t *to = hki_link_payload(l, slot) + l->got;
     const ssize_t n = beyond ? hki_sock_read2(l->fd, to, rest, l->inbox, beyond)
-                             : hki_link_get(l, to, rest);
+                             : hki_seal_read_any(l->seal, l->fd, to, rest);
     *want = rest + beyond;
     if (n <= 0) return n;
     l->got += hki_min((size_t)n, rest);
@@ -771,7 +772,7 @@ bool hki_link_read(hki_link *l)
             memmove(l->inbox, news(l), l->inbox_bytes);
             l->inbox_first = 0;
             want = room_for_more(l);
-            n = hki_link_get(l, l->inbox + l->inbox_bytes, want);
+            n = hki_seal_read_any(l->seal, l->fd, l->inbox + l->inbox_bytes, want);
             if (n > 0) l->inbox_bytes += (size_t)n;
         }
         if (n == -EBADMSG) corrupt(l);

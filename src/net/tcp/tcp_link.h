@@ -146,12 +146,6 @@ static inline uint32_t hki_link_credits_used(const hki_link *l)
     return (uint8_t)(l->credits.taken - l->credits.returned);
 }
 
-/* Reads from the socket, and decrypts if the link is encrypted. */
-static inline ssize_t hki_link_get(hki_link *l, void *bytes, size_t n)
-{
-    return l->seal ? hki_seal_read(l->seal, l->fd, bytes, n) : hki_sock_read(l->fd, bytes, n);
-}
-
 /* Returns where the payload of the next message belongs. The queue must have room. */
 static inline uint8_t *hki_link_next_payload(const hki_link *l)
 {

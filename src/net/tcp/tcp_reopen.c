@@ -20,7 +20,8 @@ static bool read_rest(hki_link *l)
             l->inbox = larger;
             room *= 2;
         }
-        const ssize_t n = hki_link_get(l, l->inbox + l->inbox_bytes, room - l->inbox_bytes);
+        const ssize_t n = hki_seal_read_any(l->seal, l->fd, l->inbox + l->inbox_bytes,
+                                            room - l->inbox_bytes);
         if (n <= 0) return n != -EBADMSG;
         l->inbox_bytes += (size_t)n;
     }
