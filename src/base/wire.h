@@ -8,30 +8,16 @@
 
 #include <string.h>
 
-static inline void hki_put16(uint8_t *p, uint16_t v)
-{
-    p[0] = (uint8_t)v;
-    p[1] = (uint8_t)(v >> 8);
-}
-static inline void hki_put32(uint8_t *p, uint32_t v)
-{
-    hki_put16(p, (uint16_t)v);
-    hki_put16(p + 2, (uint16_t)(v >> 16));
-}
-static inline void hki_put64(uint8_t *p, uint64_t v)
-{
-    hki_put32(p, (uint32_t)v);
-    hki_put32(p + 4, (uint32_t)(v >> 32));
-}
-static inline uint16_t hki_get16(const uint8_t *p) { return (uint16_t)(p[0] | p[1] << 8); }
-static inline uint32_t hki_get32(const uint8_t *p)
-{
-    return hki_get16(p) | (uint32_t)hki_get16(p + 2) << 16;
-}
-static inline uint64_t hki_get64(const uint8_t *p)
-{
-    return hki_get32(p) | (uint64_t)hki_get32(p + 4) << 32;
-}
+/* Structs are sent as they are, and so are the elements of arrays. */
+_Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "hocket needs a little-endian machine");
+
+static inline void hki_put16(uint8_t *p, uint16_t v) { memcpy(p, &v, sizeof v); }
+static inline void hki_put32(uint8_t *p, uint32_t v) { memcpy(p, &v, sizeof v); }
+static inline void hki_put64(uint8_t *p, uint64_t v) { memcpy(p, &v, sizeof v); }
+#define HKI_LOAD(type, p) (*(type *)memcpy(&(type){0}, p, sizeof(type)))
+static inline uint16_t hki_get16(const uint8_t *p) { return HKI_LOAD(uint16_t, p); }
+static inline uint32_t hki_get32(const uint8_t *p) { return HKI_LOAD(uint32_t, p); }
+static inline uint64_t hki_get64(const uint8_t *p) { return HKI_LOAD(uint64_t, p); }
 /* Text of at most n bytes including its end; whatever came, out is terminated. */
 static inline void hki_put_text(uint8_t *p, const char *text, size_t n)
 {

@@ -20,26 +20,16 @@ uint32_t hki_cpu_set_common(const hki_cpu_set *a, const hki_cpu_set *b)
     return n;
 }
 
-/* Returns the number at the file's position, or HKI_MAX_CPUS if there is no smaller one. *next
- * is the character that ends it. */
-static uint32_t read_number(FILE *file, int *next)
-{
-    uint32_t number = 0, digits = 0;
-    for (; (*next = getc(file)) >= '0' && *next <= '9'; digits++)
-        number = (uint32_t)hki_min(10 * number + (uint32_t)(*next - '0'), HKI_MAX_CPUS);
-    return digits ? number : HKI_MAX_CPUS;
-}
-
 bool hki_cpu_set_read(hki_cpu_set *set, const char *path)
 {
     *set = (hki_cpu_set){0};
     FILE *file = fopen(path, "re");
     if (!file) return false;
-    for (int next = ','; next == ',';) {
-        const uint32_t first = read_number(file, &next);
-        const uint32_t last = next == '-' ? read_number(file, &next) : first;
+    for (unsigned first, last; fscanf(file, "%9u", &first) == 1;) {
+        if (fscanf(file, "-%9u", &last) != 1) last = first;
         for (uint32_t k = first; k <= last && last < HKI_MAX_CPUS; k++)
             set->words[k / 64] |= UINT64_C(1) << k % 64;
+        if (getc(file) != ',') break;
     }
     fclose(file);
     return hki_cpu_set_first(set) != HKI_CPU_UNKNOWN;
