@@ -154,9 +154,9 @@ static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
     int r = hki_id_create_for(&a->id, on_one_machine(comm, a));
     if (r) warn_once("cannot listen on a port: ", strerror(-r));
     for (uint32_t i = 0; !r && i < a->n; i++) {
-        const hki_join_offer offer = {a->id, members + i, members + a->n};
+        const hki_join_offer offer = {members + i, members + a->n, a->id, 0};
         hki_id_add_back(&a->id, offer.rank, &a->requests[i].address);
-        r = hki_join_offer_write(a->dir, &a->requests[i], &offer);
+        r = hki_join_offer_write(a->dir, &a->requests[i], offer);
         if (r) warn_once("cannot write to HOCKET_JOIN_DIR: ", strerror(-r));
     }
     return r ? 0 : a->n;

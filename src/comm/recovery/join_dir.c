@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "comm/recovery/join_dir.h"
 
-#include "base/wire.h"
 #include "bootstrap/rendezvous.h"
 #include "os/os.h"
 #include "os/record_file.h"
@@ -16,10 +15,7 @@
 #define OFFER "offer"
 #define NAME_FORMAT "%s-%016" PRIx64 "-%016" PRIx64
 #define NAME_BYTES 48
-#define MAGIC 0x31306f6au /* "jo01" */
-
-enum { RANK_AT = 4, RANKS_AT = 8, ID_AT = 12, CHECKSUM_AT = ID_AT + sizeof(hk_id) };
-_Static_assert(CHECKSUM_AT + 8 == HKI_JOIN_OFFER_BYTES, "the checksum comes last");
+#define MAGIC 0x31306f6au /* "jo01", the seed of the checksum */
 
 static const char *path_of(const char *dir, const char *kind, const hki_join_request *r,
                            char path[PATH_MAX])
@@ -120,42 +116,31 @@ uint32_t hki_join_requests_list(const char *dir, hki_join_request *out, uint32_t
     return list.n;
 }
 
-void hki_join_offer_pack(const hki_join_offer *offer, uint8_t out[HKI_JOIN_OFFER_BYTES])
+uint64_t hki_join_offer_checksum(const hki_join_offer *offer)
 {
-    hki_put32(out, MAGIC);
-    hki_put32(out + RANK_AT, offer->rank);
-    hki_put32(out + RANKS_AT, offer->ranks);
-    memcpy(out + ID_AT, &offer->id, sizeof offer->id);
-    hki_put64(out + CHECKSUM_AT, hki_hash_bytes(MAGIC, out, CHECKSUM_AT));
+    return hki_hash_bytes(MAGIC, offer, offsetof(hki_join_offer, checksum));
 }
 
-bool hki_join_offer_parse(const uint8_t *bytes, size_t n, hki_join_offer *offer)
+bool hki_join_offer_is_valid(const hki_join_offer *offer)
 {
-    if (n != HKI_JOIN_OFFER_BYTES || hki_get32(bytes) != MAGIC ||
-        hki_get64(bytes + CHECKSUM_AT) != hki_hash_bytes(MAGIC, bytes, CHECKSUM_AT))
-        return false;
-    offer->rank = hki_get32(bytes + RANK_AT);
-    offer->ranks = hki_get32(bytes + RANKS_AT);
-    memcpy(&offer->id, bytes + ID_AT, sizeof offer->id);
-    hki_rendezvous_address address;
-    return offer->rank && offer->rank < offer->ranks && hki_id_read(&offer->id, &address);
+    return offer->checksum == hki_join_offer_checksum(offer) && offer->rank &&
+           offer->rank < offer->ranks && hki_id_read(&offer->id, &(hki_rendezvous_address){0});
 }
 
-int hki_join_offer_write(const char *dir, const hki_join_request *r, const hki_join_offer *offer)
+int hki_join_offer_write(const char *dir, const hki_join_request *r, hki_join_offer offer)
 {
-    uint8_t bytes[HKI_JOIN_OFFER_BYTES];
-    hki_join_offer_pack(offer, bytes);
+    offer.checksum = hki_join_offer_checksum(&offer);
     const int fd = hki_file_create(path_of(dir, OFFER, r, (char[PATH_MAX]){0}));
-    const int result = fd < 0 ? fd : hki_file_write(fd, bytes, sizeof bytes);
+    const int result = fd < 0 ? fd : hki_file_write(fd, &offer, sizeof offer);
     hki_close(fd);
     return result;
 }
 
 bool hki_join_offer_read(const char *dir, const hki_join_request *r, hki_join_offer *offer)
 {
-    uint8_t bytes[HKI_JOIN_OFFER_BYTES + 1];
     hki_file_facts facts;
     const char *path = path_of(dir, OFFER, r, (char[PATH_MAX]){0});
-    const ssize_t n = hki_file_read(path, bytes, sizeof bytes, &facts);
-    return n > 0 && facts.owner == geteuid() && hki_join_offer_parse(bytes, (size_t)n, offer);
+    return hki_file_read(path, offer, sizeof *offer, &facts) == sizeof *offer &&
+           facts.bytes == sizeof *offer && facts.owner == geteuid() &&
+           hki_join_offer_is_valid(offer);
 }

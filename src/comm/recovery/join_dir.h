@@ -11,17 +11,17 @@
 
 #include "base/base.h"
 
-#define HKI_JOIN_OFFER_BYTES (sizeof(hk_id) + 20)
-
 /* Both numbers are in the names of the request and its offer. */
 typedef struct hki_join_request {
     uint64_t machine, token;
     hk_id address; /* unchecked */
 } hki_join_request;
 
+/* It is written as it is. */
 typedef struct hki_join_offer {
-    hk_id id;
     uint32_t rank, ranks;
+    hk_id id;
+    uint64_t checksum;
 } hki_join_offer;
 
 /* Returns false with text unless only this user can access the folder: an id is a secret. */
@@ -39,13 +39,13 @@ bool hki_join_offer_read(const char *dir, const hki_join_request *, hki_join_off
 /* Returns up to `most` requests of living processes, and removes those of dead ones. */
 uint32_t hki_join_requests_list(const char *dir, hki_join_request *, uint32_t most);
 /* Returns 0 or -errno. */
-int hki_join_offer_write(const char *dir, const hki_join_request *, const hki_join_offer *);
+int hki_join_offer_write(const char *dir, const hki_join_request *, hki_join_offer);
 void hki_join_request_remove(const char *dir, const hki_join_request *);
 void hki_join_offer_remove(const char *dir, const hki_join_request *);
 
 /* ---- The formats */
 bool hki_join_request_parse(const char *name, hki_join_request *);
-void hki_join_offer_pack(const hki_join_offer *, uint8_t out[HKI_JOIN_OFFER_BYTES]);
-bool hki_join_offer_parse(const uint8_t *bytes, size_t n, hki_join_offer *);
+uint64_t hki_join_offer_checksum(const hki_join_offer *);
+bool hki_join_offer_is_valid(const hki_join_offer *);
 
 #endif
