@@ -59,23 +59,6 @@ static hk_status make_one(hk_comm **comm, hki_engine **engines, uint32_t n, uint
     return status;
 }
 
-static void name_rank(uint32_t rank, char error[160])
-{
-    char why[160];
-    memcpy(why, error, sizeof why);
-    hki_reject(error, 160, "rank %u: %s", rank, why);
-}
-
-static hk_status open_network(hki_engine *e, uint32_t transport, uint32_t rank, char error[160])
-{
-    char why[160];
-    if (hki_engine_open_network(e, transport, rank, true, &(hki_network_ends){0}, why))
-        return HK_OK;
-    hki_reject(error, 160, "rank %u cannot use %s: %s", rank,
-               hki_transport_of(HKI_BETWEEN_HOSTS, transport)->title, why);
-    return HK_SYSTEM;
-}
-
 hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *config)
 {
     char error[160];
@@ -91,9 +74,13 @@ hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *co
     hki_random(&uid, sizeof uid);
     const bool apart = !hki_transport_allowed(HKI_WITHIN_HOST, s.transport);
     for (uint32_t r = 0; apart && r < n && !status; r++)
-        status = open_network(engines[r], s.transport, r, error);
+        if (!hki_engine_open_network(engines[r], s.transport, r, true, &(hki_network_ends){0},
+                                     error))
+            status = hki_error(NULL, HK_SYSTEM, "rank %u cannot use %s: %s", r,
+                               hki_transport_of(HKI_BETWEEN_HOSTS, s.transport)->title, error);
     for (uint32_t r = 0; r < n && !status; r++)
-        if ((status = make_one(&comms[r], engines, n, r, &s, uid, error))) name_rank(r, error);
+        if ((status = make_one(&comms[r], engines, n, r, &s, uid, error)))
+            hki_error(NULL, status, "rank %u: %s", r, error);
     for (uint32_t r = 0; status && r < n && comms[r]; r++) {
         hki_lock_take(&engines[r]->lock);
         hki_poller_remove(engines[r], &comms[r]->poller);
@@ -105,5 +92,5 @@ hk_status hki_comm_create_local(hk_comm **comms, uint32_t n, const hk_config *co
     for (uint32_t r = 0; r < n; r++)
         hki_engine_put(engines[r]);
     hki_free(engines);
-    return status ? hki_error(NULL, status, "%s", error) : HK_OK;
+    return status;
 }

@@ -145,13 +145,7 @@ static bool progress(hki_port *port)
     return remote->ops->progress(remote);
 }
 
-static void close_port(hki_port *port)
-{
-    mux_port *m = (mux_port *)port;
-    hki_free(m->is_local);
-    hki_free(m->sorted);
-    hki_free(m);
-}
+static void close_port(hki_port *port) { hki_free(port); }
 
 static const hki_port_ops ops = {.reserve = reserve,
                                  .commit = commit,
@@ -168,7 +162,7 @@ static const hki_port_ops ops = {.reserve = reserve,
 hki_port *hki_mux_port(hki_port *local, hki_port *remote, hki_peer *const *peers)
 {
     HKI_ASSERT(local->ranks == remote->ranks && local->rank == remote->rank);
-    mux_port *m = hki_alloc(sizeof *m);
+    mux_port *m = hki_alloc(sizeof *m + local->ranks * (sizeof *m->sorted + sizeof *m->is_local));
     if (!m) return NULL;
     m->port = (hki_port){.ops = &ops,
                          .ranks = local->ranks,
@@ -176,12 +170,8 @@ hki_port *hki_mux_port(hki_port *local, hki_port *remote, hki_peer *const *peers
                          .slot_bytes = hki_min(local->slot_bytes, remote->slot_bytes)};
     m->local = local;
     m->remote = remote;
-    m->is_local = hki_alloc(local->ranks * sizeof *m->is_local);
-    m->sorted = hki_alloc(local->ranks * sizeof *m->sorted);
-    if (!m->is_local || !m->sorted) {
-        close_port(&m->port);
-        return NULL;
-    }
+    m->sorted = (uint32_t *)(m + 1);
+    m->is_local = (bool *)(m->sorted + local->ranks);
     for (uint32_t r = 0; r < local->ranks; r++)
         m->is_local[r] = peers[r]->group == peers[local->rank]->group;
     return &m->port;

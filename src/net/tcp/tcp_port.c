@@ -411,11 +411,7 @@ static bool progress(hki_port *port)
     return moved;
 }
 
-static void close_port(hki_port *port)
-{
-    hki_free(((hki_tcp_port_t *)port)->reserved);
-    hki_free(port);
-}
+static void close_port(hki_port *port) { hki_free(port); }
 
 static const hki_port_ops ops = {reserve,    NULL, commit, settled, lendable,
                                  peek,       NULL, expect, release, unread,
@@ -426,7 +422,8 @@ hki_port *hki_tcp_port(void *context, uint32_t channel)
 {
     hki_tcp_comm *c = context;
     HKI_ASSERT(channel < c->shape.channels + c->shape.has_workers * HKI_WORKER_CHANNELS);
-    hki_tcp_port_t *p = hki_alloc(sizeof *p);
+    hki_tcp_port_t *p = hki_alloc(sizeof *p +
+                                  c->shape.ranks * (sizeof *p->reserved + 2 * sizeof *p->sent));
     if (!p) return NULL;
     p->port = (hki_port){.ops = &ops,
                          .ranks = c->shape.ranks,
@@ -439,11 +436,7 @@ hki_port *hki_tcp_port(void *context, uint32_t channel)
     p->worker = p->is_worker ? channel - c->shape.channels : 0;
     p->fifos = (p->channel + p->worker) * c->shape.ranks;
     p->eager = c->shape.ranks <= 4 && !c->shape.oversubscribed && !p->is_worker;
-    p->reserved = hki_alloc(c->shape.ranks * (sizeof *p->reserved + 2 * sizeof *p->sent));
-    if (!p->reserved) {
-        hki_free(p);
-        return NULL;
-    }
+    p->reserved = (hki_link **)(p + 1);
     p->sent = (uint32_t *)(p->reserved + c->shape.ranks);
     p->taken = p->sent + c->shape.ranks;
     return &p->port;
