@@ -197,7 +197,7 @@ static inline hk_status hki_comm_poll_failure(hk_comm *comm, uint64_t calls)
 /* Does anything that can still be sent wait for room in the kernel's buffers? */
 static inline bool hki_comm_unsent(const hk_comm *comm)
 {
-    return !hki_is_broken(&comm->tasks) && hki_routes_unsent(&comm->routes);
+    return !hki_is_broken(&comm->tasks) && hki_routes_queued_for(&comm->routes) != UINT32_MAX;
 }
 
 /* ---- wait.c; the lock is held before and after, but not all the time between */

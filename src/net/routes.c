@@ -146,8 +146,6 @@ uint32_t hki_routes_queued_for(const hki_routes *r)
     return UINT32_MAX;
 }
 
-bool hki_routes_unsent(const hki_routes *r) { return hki_routes_queued_for(r) != UINT32_MAX; }
-
 static void add(hk_link_stats *to, const hk_link_stats *from)
 {
     to->messages_sent += from->messages_sent;

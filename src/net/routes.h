@@ -112,8 +112,6 @@ bool hki_routes_error(const hki_routes *, uint64_t now_us, hki_transport_error *
 uint32_t hki_routes_undelivered(const hki_routes *);
 /* Returns a remote rank for which messages are still queued in this process, or UINT32_MAX. */
 uint32_t hki_routes_queued_for(const hki_routes *);
-/* Does anything wait for room in the kernel's buffers? */
-bool hki_routes_unsent(const hki_routes *);
 /* Adds up what the ports have moved. */
 void hki_routes_stats(const hki_routes *, hk_stats_t *);
 

@@ -4,6 +4,7 @@
 
 #include "os/network.h"
 
+#include <inttypes.h>
 #include <stdio.h>
 
 long hki_link_mbit(const char *name)
@@ -25,12 +26,9 @@ size_t hki_interfaces(hki_interface *out, size_t max)
     FILE *f = fopen("/proc/net/dev", "re");
     while (f && n < max && fgets(line, sizeof line, f)) {
         hki_interface *i = &out[n];
-        unsigned long long received, sent;
-        if (sscanf(line, " %15[^:]: %llu %*u %*u %*u %*u %*u %*u %*u %llu", i->name, &received,
-                   &sent) != 3)
+        if (sscanf(line, " %15[^:]: %" SCNu64 " %*u %*u %*u %*u %*u %*u %*u %" SCNu64, i->name,
+                   &i->received, &i->sent) != 3)
             continue; /* the heads */
-        i->received = received;
-        i->sent = sent;
         i->link = hki_link_rate(i->name);
         n++;
     }

@@ -25,5 +25,3 @@ void hki_lock_wait(hki_lock *l)
     while (!hki_lock_try_or_ask(l))
         hki_futex_wait(&l->word, HKI_LOCK_WANTED, UINT64_MAX);
 }
-
-void hki_lock_wake(hki_lock *l) { hki_futex_wake(&l->word, false); }

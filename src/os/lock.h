@@ -22,7 +22,6 @@ void hki_futex_wait(_Atomic uint32_t *word, uint32_t value, uint64_t timeout_us)
 void hki_futex_wake(_Atomic uint32_t *word, bool all);
 
 void hki_lock_wait(hki_lock *); /* the slow half of taking it */
-void hki_lock_wake(hki_lock *);
 
 static inline bool hki_lock_try(hki_lock *l)
 {
@@ -54,7 +53,7 @@ static inline void hki_lock_give(hki_lock *l)
     HKI_DEBUG_ASSERT(hki_lock_held(l));
     if (HKI_UNLIKELY(atomic_exchange_explicit(&l->word, HKI_LOCK_FREE, memory_order_release) ==
                      HKI_LOCK_WANTED))
-        hki_lock_wake(l);
+        hki_futex_wake(&l->word, false);
 }
 
 /* Does somebody sleep for it? Who holds it for long lets go now and then. */

@@ -108,12 +108,7 @@ uint64_t hki_resource_limit(int resource)
     return getrlimit(resource, &l) || l.rlim_cur == RLIM_INFINITY ? UINT64_MAX : l.rlim_cur;
 }
 
-uint64_t hki_descriptor_limit(void)
-{
-    struct rlimit files = {0};
-    getrlimit(RLIMIT_NOFILE, &files);
-    return files.rlim_cur;
-}
+uint64_t hki_descriptor_limit(void) { return hki_resource_limit(RLIMIT_NOFILE); }
 
 uint64_t hki_pin_limit(void) { return hki_resource_limit(RLIMIT_MEMLOCK); }
 

@@ -287,9 +287,8 @@ void tool_write_until(tool_file *rest, const char *mark, FILE *to)
 void *tool_alloc(size_t bytes)
 {
     void *p = calloc(1, bytes ? bytes : 1);
-    if (p) return p;
-    fprintf(stderr, "hocket: out of memory for %zu bytes\n", bytes);
-    exit(TOOL_COMMUNICATOR);
+    if (!p) tool_fail(TOOL_COMMUNICATOR, "out of memory for %zu bytes", bytes);
+    return p;
 }
 
 void *tool_grow(void *array, size_t n, size_t element_bytes)

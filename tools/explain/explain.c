@@ -32,11 +32,8 @@ static explain_options given;
 static void take_links(struct argp_state *state, char *text)
 {
     explain_options *o = &given;
-    char copy[1024], *rest = copy, *item;
     size_t n = 0;
-    if (strlen(text) >= sizeof copy) argp_error(state, "--link-rate: that list is too long");
-    snprintf(copy, sizeof copy, "%s", text);
-    while ((item = strsep(&rest, ","))) {
+    for (char *item; (item = strsep(&text, ","));) {
         const uint64_t rate = tool_rate(state, "--link-rate", item);
         if (o->nlinks == MOST_RANKS) argp_error(state, "--link-rate: that list is too long");
         if (rate < 1000000)
@@ -147,8 +144,7 @@ static bool predict(const hki_algo *algo, candidate *c)
 
 static int by_time(const void *a, const void *b)
 {
-    const uint64_t x = ((const candidate *)a)->time.ns, y = ((const candidate *)b)->time.ns;
-    return x < y ? -1 : x > y;
+    return COMPARE(((const candidate *)a)->time.ns, ((const candidate *)b)->time.ns);
 }
 
 static size_t predict_all(candidate *c, size_t room)

@@ -176,10 +176,8 @@ static int run(int argc, char **argv)
     else if (r.ranks > 1)
         perf_send_recv(&r);
     else
-        fprintf(stderr, "hocket perf: send_recv needs two ranks\n");
-    const int code = given.op != HKI_SEND || r.ranks > 1 || !strcmp(given.name, "init")
-                         ? perf_report_end(&r)
-                         : TOOL_USAGE;
+        tool_fail(TOOL_USAGE, "send_recv needs two ranks");
+    const int code = perf_report_end(&r);
     perf_must(NULL, "hk_comm_destroy", hk_comm_destroy(r.comm));
     if (given.cuda) perf_cuda_release(&r.gpus[r.rank]);
     free(r.gpus);

@@ -52,16 +52,11 @@ void perf_report_begin(const perf_run *r)
     fflush(stdout);
 }
 
-static void keep(perf_run *r, const perf_result *x)
-{
-    r->results = tool_grow(r->results, r->n, sizeof *x);
-    r->results[r->n++] = *x;
-}
-
 void perf_report_row(perf_run *r, const perf_result *x)
 {
     const perf_options *o = r->o;
-    keep(r, x);
+    r->results = tool_grow(r->results, r->n, sizeof *x);
+    r->results[r->n++] = *x;
     if (r->rank || x->pair[0] >= 0) return;
     if (is_init(r)) {
         printf("  %18s  %10.1f %10.1f %10.1f\n", x->algorithm, x->p50_us, x->p99_us, x->min_us);

@@ -23,14 +23,11 @@ static sim_options given = {
 static uint32_t some(struct argp_state *state, const char *option, char *text,
                      double (*parse)(struct argp_state *, const char *, const char *), double *x)
 {
-    char *colon = strchr(text, ':');
-    if (!colon) {
+    if (!strchr(text, ':'))
         argp_error(state, "%s %s: give two numbers, such as 4:100", option, text);
-        return 0;
-    }
-    *colon = 0;
-    *x = parse(state, option, colon + 1);
-    return (uint32_t)tool_number(state, option, text, 1, 1 << 20);
+    const char *count = strsep(&text, ":");
+    *x = parse(state, option, text);
+    return (uint32_t)tool_number(state, option, count, 1, 1 << 20);
 }
 
 static void take_network(struct argp_state *state, char *text)

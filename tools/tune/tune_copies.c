@@ -86,12 +86,10 @@ void tune_copies(int rank, int ranks, double limit_us)
         if (us[i][rounds / 2] < us[best][rounds / 2]) best = i;
         printf("%s %s %.0f", i ? "," : "", profiles[i].name, us[i][rounds / 2]);
     }
-    if (rounds < MIN_ROUNDS)
-        printf("\n%5d  keep the copy profile %s, or compare with a longer --time\n", ranks,
-               profiles[used].name);
-    else if (us[best][rounds / 2] < TUNE_CLEARLY_LESS * us[used][rounds / 2])
+    if (rounds >= MIN_ROUNDS && us[best][rounds / 2] < TUNE_CLEARLY_LESS * us[used][rounds / 2])
         printf("\n%5d  set HOCKET_COPY_PROFILE=%s; this is not saved\n", ranks,
                profiles[best].name);
     else
-        printf("\n%5d  keep the copy profile %s\n", ranks, profiles[used].name);
+        printf("\n%5d  keep the copy profile %s%s\n", ranks, profiles[used].name,
+               rounds < MIN_ROUNDS ? ", or compare with a longer --time" : "");
 }
