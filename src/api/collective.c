@@ -91,7 +91,8 @@ static hk_status not_a_reduction(hk_comm *comm, const char *name, hk_redop op)
     if ((uintptr_t)op >= HK_DTYPES)
         return hki_error(comm, HK_INVALID, "%s: op is not a reduction, or it was freed", name);
     return hki_error(comm, HK_INVALID,
-                     "%s: op %u is the type %s, not a reduction: the order is count, dtype, op",
+                     "%s: op %u is the type %s, not a reduction such as HK_SUM: the order is "
+                     "count, dtype, op",
                      name, (unsigned)(uintptr_t)op, hk_dtype_name((hk_dtype)(uintptr_t)op));
 }
 

@@ -34,7 +34,6 @@ static void check(struct argp_state *state)
         argp_error(state, "--dealt needs --ranks-per-host");
     /* --compare places each number of ranks again, so any error must show here. */
     for (size_t i = o->nranks; i-- > 0;) {
-        if (i && plan_given.per_host && o->ranks[i] % plan_given.per_host) continue;
         call->ranks = o->ranks[i];
         plan_place(state);
         plan_layout(state);

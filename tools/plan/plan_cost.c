@@ -141,11 +141,8 @@ void plan_compare(const plan_options *o)
     hki_call *call = &plan_given.call;
     for (size_t r = 0; r < o->nranks; r++) {
         call->ranks = o->ranks[r];
-        /* Other numbers of ranks keep the last hosts, which no algorithm accepts for them. */
-        if (plan_given.per_host && call->ranks % plan_given.per_host == 0) {
-            plan_place(NULL);
-            plan_layout(NULL);
-        }
+        plan_place(NULL);
+        plan_layout(NULL);
         for (size_t b = 0; b < (o->counted ? 1 : o->nbytes); b++) {
             if (r || b) puts("");
             call->count = o->counted ? o->count : plan_count(call, o->bytes[b]);
