@@ -309,11 +309,10 @@ class FaultTolerant:
             job = step, self._max_ranks, is_native, _switch.is_adam_fused(), self._settings.save()
             return job, self._state.save()
 
-        data = _state_transfer.broadcast(comm, root, lambda: _state_transfer.serialize(own_state()))
+        received = _state_transfer.transfer(comm, root, is_receiver, own_state, self._replica)
         if not is_receiver:
             return
-        allowed = _state_transfer.allow_list(own_state(), self._replica)
-        job, state = _state_transfer.deserialize(data, allowed)
+        job, state = received
         step, max_ranks, job_is_native, is_adam_fused, settings = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"

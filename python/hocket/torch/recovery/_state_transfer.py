@@ -74,6 +74,14 @@ def deserialize(data: memoryview, allowed: AllowList) -> Any:
         )
 
 
+def transfer(
+    comm: Comm, root: int, is_receiver: bool, own_state: Callable[[], Any], replica: Replica
+) -> Any:
+    """A collective. Returns the root's ``own_state()`` on the receivers."""
+    data = broadcast(comm, root, lambda: serialize(own_state()))
+    return deserialize(data, allow_list(own_state(), replica)) if is_receiver else None
+
+
 def _check_state(state: Any, replica: Replica) -> None:
     """Copies no ordinary tensor."""
     pickler, allowed, archive = Pickler(state), allow_list(state, replica), io.BytesIO()

@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Defers a preemption notice, which is a SIGTERM, to the end of the step."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from types import FrameType
+from typing import Any
+
+
+class Notice:
+    """Handles SIGTERM while it is entered. Only the main thread can install a handler."""
+
+    def __init__(self) -> None:
+        self.exit: BaseException | None = None  # to raise after the step, once a notice has come
+        self._previous: Any = None
+
+    def __enter__(self) -> Notice:
+        if threading.current_thread() is threading.main_thread():
+            self._previous = signal.signal(signal.SIGTERM, self._handle)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._previous is not None and signal.getsignal(signal.SIGTERM) == self._handle:
+            signal.signal(signal.SIGTERM, self._previous)
+
+    def _handle(self, number: int, frame: FrameType | None) -> None:
+        """The program's handler runs at once, but an exit that it asks for waits too."""
+        self.exit = self.exit or SystemExit(128 + number)
+        try:
+            if callable(self._previous):
+                self._previous(number, frame)
+        except (SystemExit, KeyboardInterrupt) as error:
+            self.exit = error
