@@ -25,7 +25,7 @@ typedef struct hki_settings {
     uint64_t silence_us; /* 0: none */
     uint32_t transport; /* see hki_transport_name */
     hki_executor executor;
-    bool strict, relaxed, stats;
+    bool strict, relaxed, stats, is_silence_default;
     hki_copy_mode copies;
     hki_forced forced;
     hki_wire wire;
@@ -73,14 +73,14 @@ struct hk_comm {
     hki_group *spare_group; /* for the next hk_group_start, or NULL */
     hki_memo memo[HKI_OPS];
     const size_t *host_arrays[4]; /* counts and displacements of the last vector variant */
-    /* derived communicators */
-    uint64_t splits;
+    uint64_t splits;              /* this and `uses`: derived communicators */
     struct hki_use {
         struct hki_use *next;
         uint64_t key, uses;
     } * uses;
     hki_membership *membership; /* NULL until the first shrink or grow */
     bool replaced, recovered;   /* it may not be shrunk or grown again; it has a successor */
+    bool has_admitted, lists_requests; /* hk_comm_admit was called; this rank reads its folder */
 };
 
 /* The members of a new communicator. All of them pass the same list and uid. */

@@ -12,6 +12,8 @@
 #define LEFT_ALONE 8    /* communicators, until their memory is given back at once */
 #define HEAR_US 200000u /* for those of this one: a launcher ends them once this rank has */
 
+#define SMALL_JOB_RANKS 32
+
 /* ---- The end: what it has sent is taken, what it has called back has returned */
 
 /* A rank that was never connected to this one asks when it next checks the clock. This gives it
@@ -74,7 +76,7 @@ static void deliver(hk_comm *comm)
 /* Calls the last barrier. Ranks that come within a moment leave together, and learn if any of them
  * has made other calls or has sent a message that is not received. Otherwise this rank leaves
  * alone, and its memory tells the others what it has called. */
-static void leave_together(hk_comm *comm)
+static bool leave_together(hk_comm *comm)
 {
     hki_tasks *tasks = &comm->tasks;
     hki_engine *engine = comm->engine;
@@ -85,7 +87,7 @@ static void leave_together(hk_comm *comm)
     c.count = HKI_LEAVING;
     hki_entry *e = hki_cache_get(&tasks->cache, &c, 0, 0, &status, error);
     hk_request *t = e ? hki_collective_new(tasks, e, NULL, NULL, 0, 0) : NULL;
-    if (!t) return;                             /* without memory it leaves at once */
+    if (!t) return false;                       /* without memory it leaves at once */
     const bool was_delivered = delivered(comm); /* the barrier's own messages need not arrive */
     const bool is_last = comes_last(&comm->routes);
     hki_advance_teardown(tasks, is_last ? HKI_ALONE : HKI_PARTING);
@@ -98,20 +100,22 @@ static void leave_together(hk_comm *comm)
     /* The waits become shorter even if only every second one is in vain. */
     engine->left_alone = together ? engine->left_alone - !!engine->left_alone
                                   : engine->left_alone + 2;
-    if (hki_has_failed(tasks)) return;
+    if (hki_has_failed(tasks)) return false;
     /* A rank that was paused may finish the barrier before it answers a heartbeat. */
     for (uint32_t r = 0; together && r < comm->routes.shape.ranks; r++)
         hki_heartbeat_log_return(&comm->routes, r, hki_now_us());
-    if (together) return;
+    if (together) return true;
     hki_tasks_fail(tasks, HK_PEER_LEFT);
     if (engine->left_alone <= 2 * LEFT_ALONE)
         atomic_store(&comm->routes.bulletin->state, HKI_RANK_LEFT);
     if (!was_delivered) deliver(comm);
+    return false;
 }
 
 /* Waits until the peers have received what this rank sent. If they cannot, this is a failure like
- * any other. Callbacks have no time limit, and may have issued more operations. */
-static void drain(hk_comm *comm)
+ * any other. Callbacks have no time limit, and may have issued more operations. Returns whether all
+ * ranks leave together. */
+static bool drain(hk_comm *comm)
 {
     hki_advance_teardown(&comm->tasks, HKI_DRAINING);
     hki_link_update_cancel(comm);
@@ -126,16 +130,40 @@ static void drain(hk_comm *comm)
     hki_comm_stats_close(comm);
     hki_comm_check(comm, hki_now_us());
     if (!decided(comm)) hki_engine_wait(comm->engine, decided, comm, UINT64_MAX);
-    if (comm->failure.isolated) return deliver(comm);
+    if (comm->failure.isolated) {
+        deliver(comm);
+        return false;
+    }
     const bool was_used = comm->tasks.seq || comm->tasks.p2p.next_id;
-    if (!hki_has_failed(&comm->tasks) && was_used && comm->routes.shape.ranks > 1)
-        leave_together(comm);
+    const bool together = !hki_has_failed(&comm->tasks) && was_used &&
+                          comm->routes.shape.ranks > 1 && leave_together(comm);
     if (comm->tasks.health == HKI_COLLECTIVES_FAILED) {
         deliver(comm);
         hki_comm_break(comm);
     }
     if (hki_is_broken(&comm->tasks) && comm->routes.remote)
         hki_engine_wait(comm->engine, all_told, comm, hki_now_us() + HKI_REPORT_US);
+    return together;
+}
+
+static bool reaches_all(void *arg)
+{
+    hki_board *remote = arg;
+    return remote->ops->reaches_all(remote);
+}
+
+/* Tells the ranks that stay not to count this one for a quorum. Any of them may coordinate the
+ * shrink. A large job that shows no sign of a recovery is spared the new connections. */
+static void withdraw(hk_comm *comm)
+{
+    hki_board *remote = comm->routes.remote;
+    if (!remote || comm->replaced || comm->failure.isolated) return;
+    remote->withdraws = true;
+    const bool may_shrink = hki_is_broken(&comm->tasks) || comm->membership ||
+                            comm->settings.silence_us ||
+                            comm->routes.shape.ranks <= SMALL_JOB_RANKS;
+    if (may_shrink && comm->tasks.scope != HK_SCOPE_PEER)
+        hki_engine_wait(comm->engine, reaches_all, remote, hki_now_us() + HKI_REPORT_US);
 }
 
 /* Nothing else is left that knows it when the ranks meet again. */
@@ -153,7 +181,7 @@ hk_status hki_comm_destroy(hk_comm *comm)
     hki_engine *e = comm->engine;
     hki_lock_take(&e->lock);
     e->draining++;
-    drain(comm);
+    if (!drain(comm)) withdraw(comm);
     e->draining--;
     hki_link_update_end(comm);
     const bool isolated = comm->failure.isolated, recovered = comm->recovered;

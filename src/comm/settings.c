@@ -128,6 +128,7 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
                  strerror(-folder));
         return HK_INVALID;
     }
+    s->is_silence_default = !c.heartbeat_timeout_us && !hki_env("HOCKET_HEARTBEAT_TIMEOUT");
     if (s->silence_us == HKI_NO_LIMIT_US) s->silence_us = 0;
     s->copies = (hki_copy_mode)copies;
     s->executor = (hki_executor)executor;

@@ -116,6 +116,7 @@ static bool on_group_frame(hki_remote *c, uint32_t rank, hki_link *l, const hki_
         return hki_remote_on_reset(c, rank, l, f);
     case HKI_FRAME_GOODBYE:
         l->goodbye |= l->comm == &c->tcp;
+        c->others[rank].has_withdrawn |= f->fingerprint != 0;
         hki_remote_record_leave(c, rank);
         return true;
     default:
@@ -260,7 +261,8 @@ static void say_goodbye(hki_remote *c, uint32_t rank, hki_link *l, uint64_t told
 {
     if (!hki_link_takes_notes(l)) return;
     hki_remote_send_calls(c, rank, l, told, false); /* a straggler learns which call was the last */
-    hki_remote_note(c, rank, l, &(hki_frame){.kind = HKI_FRAME_GOODBYE}, NULL);
+    const hki_frame goodbye = {.kind = HKI_FRAME_GOODBYE, .fingerprint = c->board.withdraws};
+    hki_remote_note(c, rank, l, &goodbye, NULL);
 }
 
 static void leave(hki_board *b)
@@ -272,7 +274,7 @@ static void leave(hki_board *b)
         if (l->comm == &c->tcp) say_goodbye(c, l->peer, l, 0);
     for (uint32_t r = 0; c->others && r < c->tcp.shape.ranks; r++) {
         const hki_remote_peer *k = &c->others[r];
-        if ((k->joined || k->sent_us) && !k->left)
+        if ((k->joined || k->sent_us || b->withdraws) && !k->left)
             say_goodbye(c, r, hki_remote_link(c, r), k->told);
     }
     hki_tcp_flush(&c->tcp);
@@ -312,6 +314,7 @@ static unsigned status(hki_board *b, uint32_t rank, uint64_t now_us)
     const hki_link *l = p->reset_us ? hki_remote_link(c, rank) : NULL;
     unsigned flags = p->exits ? HKI_EXITS | p->exit_code : 0;
     if (c->others[rank].lost_us || p->state == HKI_PROCESS_REFUSED) flags |= HKI_HAS_ENDED;
+    if (c->others[rank].has_withdrawn) flags |= HKI_HAS_WITHDRAWN;
     if (p->unannounced) flags |= HKI_IS_UNANNOUNCED;
     if (c->others[rank].disconnected) flags |= HKI_IS_DISCONNECTED;
     if (p->reset_us && (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED))
@@ -390,6 +393,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .status = status,
                                   .overtaker = overtaker,
                                   .connect = connect_to,
+                                  .reaches_all = hki_remote_reaches_all,
                                   .explain_unconnected = explain_unconnected};
 
 uint64_t hki_control_round_trip_us(hki_board *remote)
@@ -434,7 +438,7 @@ hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_b
     hki_remote_job *job = hki_job_join((hki_control *)control, j, &is_new);
     hki_remote *c = job ? hki_alloc(sizeof *c) : NULL;
     if (!c) return NULL;
-    c->board = (hki_board){&ops, own, &hki_transport_tcp, &c->tcp};
+    c->board = (hki_board){&ops, own, &hki_transport_tcp, &c->tcp, false};
     c->control = (hki_control *)control;
     c->job = job;
     c->tcp = (hki_tcp_comm){.tcp = &c->control->tcp, .control = &job->tcp, .shape = *j->shape};

@@ -19,6 +19,7 @@
 typedef struct hki_remote_peer {
     bool joined;          /* it has sent a control frame for this communicator */
     bool left;            /* it said goodbye */
+    bool has_withdrawn;   /* see hki_board.withdraws */
     bool disconnected;    /* it has sent a final RESET: it lives, but the pair cannot continue */
     bool told_end;        /* the failure report went out on the control link */
     uint64_t lost_us;     /* a link to it broke, or it left */
@@ -213,6 +214,7 @@ void hki_remote_send_counts(hki_remote *, uint64_t now_us);
 /* Returns false if the frame is invalid. */
 bool hki_remote_on_reset(hki_remote *, uint32_t rank, const hki_link *, const hki_frame *);
 bool hki_remote_fail(hki_board *, const hki_failure_report *, bool is_death);
+bool hki_remote_reaches_all(hki_board *);
 bool hki_remote_failed(hki_board *, hki_failure_report *, uint64_t now_us);
 
 #endif

@@ -226,6 +226,19 @@ bool hki_remote_fail(hki_board *b, const hki_failure_report *n, bool is_death)
     return all;
 }
 
+bool hki_remote_reaches_all(hki_board *b)
+{
+    hki_remote *c = hki_remote_of(b);
+    bool all = true;
+    for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
+        const bool is_local = c->tcp.peers[r]->group == c->tcp.peers[c->tcp.shape.rank]->group;
+        if (is_local || b->ops->status(b, r, 0) & (HKI_HAS_ENDED | HKI_EXITS | HKI_IS_REFUSING))
+            continue;
+        all &= hki_link_takes_notes(hki_remote_dial(c, r)) || is_unreachable(c, r);
+    }
+    return all;
+}
+
 bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
 {
     hki_remote *c = hki_remote_of(b);

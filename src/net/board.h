@@ -33,8 +33,9 @@ enum {
     HKI_IS_RECONNECTING = 1 << 11,
     HKI_IS_DISCONNECTED = 1 << 12, /* it has confirmed that a connection cannot be reopened */
     HKI_IS_REFUSING = 1 << 13,     /* its port refuses, which may not yet prove a loss */
-    HKI_IS_BLOCKED = 1 << 14,   /* it could never be dialed, and has not connected back as asked */
-    HKI_STAYS_BLOCKED = 1 << 15 /* and its port refuses, and it has had enough time */
+    HKI_IS_BLOCKED = 1 << 14,    /* it could never be dialed, and has not connected back as asked */
+    HKI_STAYS_BLOCKED = 1 << 15, /* and its port refuses, and it has had enough time */
+    HKI_HAS_WITHDRAWN = 1 << 16  /* it has left with hki_board.withdraws */
 };
 
 /* Only the local side has `needed`, and only the remote one `tell_wait` and all after `leave`.
@@ -85,6 +86,8 @@ typedef struct hki_board_ops {
     uint64_t (*overtaker)(hki_board *, uint32_t rank);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
+    /* Dials all ranks. Returns whether `leave` would reach each that is not gone or silent. */
+    bool (*reaches_all)(hki_board *);
     /* Returns the shortest round trip of that connection, or 0 if it is unknown. */
     uint32_t (*round_trip_us)(hki_board *, uint32_t rank);
     /* If rank was dialed and never reached, writes "ADDRESS port N (ERROR). REMEDY" and returns
@@ -96,6 +99,7 @@ struct hki_board {
     hki_bulletin *bulletin;         /* of this rank */
     const hki_transport *transport; /* moves the data to the same ranks */
     void *context;                  /* of that transport */
+    bool withdraws; /* for `leave`: this rank has joined no successor of the communicator */
 };
 
 static inline bool hki_board_has_ended(hki_board *remote, uint32_t rank)

@@ -29,7 +29,7 @@
 #ifndef PAUSES /* ranks that are stopped or late during a shrink */
 #define PAUSES 0
 #endif
-#ifndef ONE_HOST /* the kernel confirms that a process has ended */
+#ifndef ONE_HOST /* the kernel, or a goodbye, confirms that a process has ended */
 #define ONE_HOST 0
 #endif
 #ifndef STEPS /* members start with one step done, and run this many more; at most 2 */
@@ -136,9 +136,9 @@ inline find_comm(index, set, number)
 }
 
 #define report_of(r, field) ((r) == me -> self.field : pair(me, r).report.field)
-#define quorum(some, set) (majority(some, set) || \
-    2 * count(some & set) == count(set) && (some & lowest(set)) || \
-    (set & ~some & ~(ONE_HOST -> ended & ~EXCLUDE_ME : 0)) == 0)
+#define voters(some, set) (set & (some | ~(ONE_HOST -> ended & ~EXCLUDE_ME : 0)))
+#define quorum(some, set) (majority(some, voters(some, set)) || !voters(some, set) || \
+    2 * count(some & set) == count(voters(some, set)) && (some & lowest(voters(some, set))))
 
 /* hki_members_propose and hki_members_must_resign. A proposal without a quorum has no members. */
 inline propose()

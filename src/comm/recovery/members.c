@@ -12,17 +12,19 @@ uint32_t hki_id_set_count(const hki_id_set *set)
 bool hki_members_quorum(const hki_id_set *members, const hki_id_set *base,
                         const hki_candidate *ranks, uint32_t n)
 {
-    const uint32_t size = hki_id_set_count(base);
-    uint32_t seen = 0, present = 0, ended = 0;
+    uint32_t size = hki_id_set_count(base), seen = 0, present = 0;
     bool has_lowest = false;
     for (uint32_t r = 0; r < n; r++) {
         if (!hki_id_set_has(base, ranks[r].id)) continue;
         const bool member = hki_id_set_has(members, ranks[r].id);
+        if (!member && ranks[r].ended) {
+            size--;
+            continue;
+        }
         if (!seen++) has_lowest = member;
         present += member;
-        ended += !member && ranks[r].ended;
     }
-    return 2 * present > size || (2 * present == size && has_lowest) || present + ended == size;
+    return 2 * present > size || (2 * present == size && has_lowest) || !size;
 }
 
 /* Removes the member that most members have excluded, of equals the highest. So a broken link costs

@@ -23,6 +23,7 @@
 #include "base/base.h"
 
 #define HKI_MAX_MEMBERS 4096
+#define HKI_RECOVERY_HEARTBEAT_US 10000000 /* the heartbeat timeout of a job that can recover */
 
 typedef struct hki_id_set {
     uint64_t bits[HKI_MAX_MEMBERS / 64];
@@ -71,8 +72,8 @@ typedef struct hki_candidate {
     bool accuses; /* it has excluded the coordinator for being stopped or late, or by a proposal */
 } hki_candidate;
 
-/* Returns whether `members` may succeed the communicator `base`: they are more than half of it, or
- * half with its lowest rank, or all others have ended. `ranks` is in rank order. */
+/* Returns whether `members` may succeed the communicator `base`: of its ranks that have not ended,
+ * they are more than half, or half with the lowest. `ranks` is in rank order. */
 bool hki_members_quorum(const hki_id_set *members, const hki_id_set *base,
                         const hki_candidate *ranks, uint32_t n);
 /* Fills all of a proposal but `uid`. `ranks` is in rank order and has a report. */

@@ -81,13 +81,33 @@ static void a_member_outside_a_grow_removes_the_new_ranks(void **state)
     assert_int_equal(propose().bootstrap, 1);
 }
 
-static void a_minority_continues_only_if_all_others_have_ended(void **state)
+static void ranks_that_have_ended_do_not_count(void **state)
 {
     prepare(0xf, 0, 0x8);
     ranks[0].ended = ranks[1].ended = true;
     assert_int_equal(propose().lacks_quorum_of, 4);
     ranks[2].ended = true;
     assert_int_equal(propose().lacks_quorum_of, 0);
+    prepare(0xf, 0, 0xc);
+    ranks[0].ended = true;
+    assert_int_equal(propose().lacks_quorum_of, 0);
+}
+
+static bool continues_without(unsigned base, unsigned side, unsigned ended)
+{
+    prepare(base, 0, side);
+    for (uint32_t r = 0; r < RANKS; r++)
+        ranks[r].ended = ended >> r & 1;
+    return side && !propose().lacks_quorum_of;
+}
+
+static void sides_that_know_of_other_goodbyes_never_both_continue(void **state)
+{
+    for (unsigned left = 1; left < 0x3f; left++)
+        for (unsigned rest = 0x3f & ~left, side = rest; side; side = (side - 1) & rest)
+            for (unsigned known = left; known; known = (known - 1) & left)
+                assert_false(continues_without(0x3f, side, known) &&
+                             continues_without(0x3f, rest & ~side, left));
 }
 
 static void new_ranks_without_the_state_do_not_continue_alone(void **state)
@@ -162,7 +182,8 @@ int main(void)
         cmocka_unit_test(exactly_one_side_of_a_partition_continues),
         cmocka_unit_test(sides_that_disagree_on_a_grow_never_both_continue),
         cmocka_unit_test(a_member_outside_a_grow_removes_the_new_ranks),
-        cmocka_unit_test(a_minority_continues_only_if_all_others_have_ended),
+        cmocka_unit_test(ranks_that_have_ended_do_not_count),
+        cmocka_unit_test(sides_that_know_of_other_goodbyes_never_both_continue),
         cmocka_unit_test(new_ranks_without_the_state_do_not_continue_alone),
         cmocka_unit_test(the_newest_epoch_sets_the_quorum),
         cmocka_unit_test(a_broken_link_costs_one_rank),

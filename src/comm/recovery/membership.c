@@ -38,6 +38,15 @@ static void inherit(hki_membership *m, const hki_membership *before)
     }
 }
 
+void hki_expect_failures(hki_engine *engine)
+{
+    for (hki_poller *p = engine->pollers; p; p = p->next) {
+        hk_comm *comm = hki_comm_of(p);
+        if (comm->settings.is_silence_default)
+            comm->failure.silence_us = comm->settings.silence_us = HKI_RECOVERY_HEARTBEAT_US;
+    }
+}
+
 hki_membership *hki_membership_new(hk_comm *comm, const hki_membership *before)
 {
     const uint32_t n = comm->routes.shape.ranks;

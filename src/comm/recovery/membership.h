@@ -48,6 +48,8 @@ static inline bool hki_comm_is_job(const hk_comm *comm)
 }
 
 /* ---- membership.c; the engine's lock is held */
+/* Gives all communicators of the engine a heartbeat timeout, unless the user has set one. */
+void hki_expect_failures(hki_engine *);
 /* Returns the state of `comm`, or NULL without memory. If `before` is given, `comm` has grown from
  * that state's communicator. */
 hki_membership *hki_membership_new(hk_comm *comm, const hki_membership *before);

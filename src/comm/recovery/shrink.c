@@ -14,7 +14,8 @@
 #include "comm/lifecycle.h"
 #include "diag/log.h"
 
-#define POLL_US 50000 /* between two checks for hk_comm_abort */
+#define POLL_US 50000                  /* between two checks for hk_comm_abort */
+#define GOODBYE_US (2 * HKI_REPORT_US) /* for a rank to report its failure, and then to dial */
 
 typedef struct shrink_call {
     hk_comm *old, *next;
@@ -32,6 +33,17 @@ typedef struct shrink_call {
 static bool is_trusted_peer(const hki_membership *m, uint32_t rank)
 {
     return rank != m->self && hki_membership_trusts(m, rank);
+}
+
+/* Returns whether a rank on another host has destroyed the communicator instead of shrinking it. */
+static bool has_withdrawn(const shrink_call *s, uint32_t rank)
+{
+    const hki_routes *routes = &s->old->routes;
+    if (hki_routes_local(routes, rank)) return false;
+    hki_lock_take(&s->m->engine->lock);
+    const bool result = routes->remote->ops->status(routes->remote, rank, 0) & HKI_HAS_WITHDRAWN;
+    hki_lock_give(&s->m->engine->lock);
+    return result;
 }
 
 /* Excludes the rank because of which `failed` broke. A host that does not answer would cost a
@@ -70,7 +82,8 @@ static void exclude_known_failures(shrink_call *s)
         hki_lock_take(&s->m->engine->lock);
         const hki_presence state = hki_peer_state(routes, r, hki_now_us(), NULL);
         hki_lock_give(&s->m->engine->lock);
-        if (state == HKI_REFUSES || state == HKI_EXITED) hki_pair_exclude(s->m, r);
+        if (state == HKI_REFUSES || state == HKI_EXITED || has_withdrawn(s, r))
+            hki_pair_exclude(s->m, r);
     }
 }
 
@@ -96,6 +109,8 @@ static bool await(shrink_call *s, uint32_t rank)
                        "out of memory or descriptors: check `ulimit -a`, and end this process");
         } else if (status != HK_WAIT_EXPIRED) {
             exclude(s, rank, s->m->member[rank].pair);
+        } else if (has_withdrawn(s, rank)) {
+            hki_pair_exclude(s->m, rank);
         } else if (atomic_load(&s->old->tasks.aborted)) {
             s->status = HK_ABORTED;
             hki_reject(s->error, sizeof s->error, "hk_comm_abort was called meanwhile");
@@ -198,13 +213,25 @@ static void propose(shrink_call *s)
     s->reports[m->self] = m->state;
     for (uint32_t r = 0; r < m->n; r++)
         s->candidates[r] = (hki_candidate){.id = m->member[r].id,
-                                           .ended = m->member[r].ended,
+                                           .ended = m->member[r].ended || has_withdrawn(s, r),
                                            .accuses = m->member[r].accuses_us,
                                            .report = hki_membership_trusts(m, r) ? &s->reports[r]
                                                                                  : NULL};
     hki_members_propose(s->candidates, m->n, &s->proposal);
     hki_random(&s->proposal.uid, sizeof s->proposal.uid);
     s->proposal.uid |= 1;
+}
+
+/* The failure that a leaving rank causes can overtake its goodbye. */
+static void await_goodbyes(shrink_call *s)
+{
+    const uint64_t until_us = hki_now_us() + GOODBYE_US +
+                              8 * hki_control_round_trip_us(s->old->routes.remote);
+    while (s->old->routes.remote && s->proposal.lacks_quorum_of && !s->proposal.stateless &&
+           hki_now_us() < until_us && !atomic_load(&s->old->tasks.aborted)) {
+        hki_sleep_us(-1, POLL_US); /* the progress thread receives */
+        propose(s);
+    }
 }
 
 static void send_to_all(shrink_call *s, const void *message, size_t bytes)
@@ -222,6 +249,7 @@ static void coordinate(shrink_call *s)
     await_all(s);
     if (s->status) return;
     propose(s);
+    await_goodbyes(s);
     if (hki_members_must_resign(s->candidates, m->n, m->self, &s->proposal)) {
         hki_pair_exclude_from(m, 0); /* the others turn to the next coordinator */
         end_without_quorum(s, HK_FLIGHT_EXCLUDED);
@@ -335,6 +363,7 @@ hk_status hki_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **out, hk_agreem
                      .candidates = hki_alloc(n * sizeof *s.candidates),
                      .warn_us = hki_now_us() + comm->settings.stall_us};
     hki_lock_take(&comm->engine->lock);
+    hki_expect_failures(comm->engine);
     if (!comm->membership) comm->membership = hki_membership_new(comm, NULL);
     if (!comm->membership || !s.reports || !s.candidates) {
         s.status = hki_no_memory(s.error);
