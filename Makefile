@@ -18,7 +18,7 @@ SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scrip
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-slow check-full test-programs bless rdma-check gpu-check show-check \
 	pictures doctor-check benchmarks recovery why-check jax-check latency-check \
-	torch-differential torch-progress recovery-loops asan-extension
+	torch-differential torch-progress recovery-loops spot-hosts asan-extension
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 # CMake reads this only for a new build folder. A later change would compile everything again.
 LAUNCHER = CMAKE_C_COMPILER_LAUNCHER="$${CMAKE_C_COMPILER_LAUNCHER-$$(command -v ccache)}"
@@ -46,7 +46,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	latency-check gradient-wire check-slow firewalls wheel-check torch-progress
+	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -172,6 +172,12 @@ recovery: all
 	@$(PYTEST) -s tests/recovery/test_campaign.py $(ARGS)
 	@$(if $(ARGS),,scripts/python $(BUILD_DIR) --if-needed && \
 		$(PYTEST) -s tests/recovery/test_ddp_campaign.py)
+
+# make spot-hosts [ARGS="--spot-jobs 10 --spot-api numpy"]: jobs on emulated hosts in two sites get
+# kills, notices, silences and joins at random times. Needs root.
+spot-hosts: all test-python
+	@scripts/setup lab
+	@tests/run_python.sh $(BUILD_DIR) tests/recovery/test_spot_campaign.py $(ARGS)
 
 # 300 random training loops lose a rank each, and must end with the weights of an undisturbed run.
 recovery-loops: all test-python

@@ -287,7 +287,7 @@ hocket_script_test(cli/run_many_ranks ${PROJECT_BINARY_DIR}/tests)
 hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 # Each test_NAME.py of these folders is the test run_NAME.
 file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/deployment/test_*.py tests/diagnosis/test_*.py
-     tests/combinations/test_*.py tests/topo/test_*.py)
+     tests/combinations/test_*.py tests/topo/test_*.py tests/recovery/test_spot_hosts.py)
 list(FILTER PYTEST_FILES EXCLUDE REGEX "/test_monitor.py$") # `make side-effects` runs it
 # The files that import PyTorch share a few processes, see below.
 set(imports_torch
@@ -297,7 +297,7 @@ list(FILTER PYTEST_FILES EXCLUDE REGEX ${imports_torch})
 foreach(f ${PYTEST_FILES})
   string(REGEX REPLACE ".*/test_(.*)\\.py$" "run_\\1" name ${f})
   set(label "")
-  if(name MATCHES "^run_(why_history|why_lines)$")
+  if(name MATCHES "^run_(why_history|why_lines|spot_hosts)$")
     set(label unsanitized) # Python cannot load a sanitized library
   endif()
   hocket_pytest_tiers(${name} FILES ${f} SHARDS 1 LABEL ${label})

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Linear regression that continues when ranks die, and admits their replacements. Each step uses
- * the same global batch whatever the number of ranks, so failures do not change the result.
+ * Linear regression that continues when ranks die, and admits their replacements. On SIGTERM, a
+ * rank leaves after its step. Each step uses the same global batch whatever the number of ranks, so
+ * failures do not change the result.
  *
  *     hocket run -n 4 --min-ranks 2 --respawn -- fault_tolerant --kill 2@100
  *
@@ -24,6 +25,10 @@ typedef struct model {
 } model;
 
 static long steps = 300, step_ms = 2, kill_step = -1;
+static int finished; /* all ranks have the final model */
+static volatile sig_atomic_t has_notice;
+
+static void on_notice(int number) { has_notice = 1; }
 
 /* Adds the gradient of one sample, which is a function of its number. Returns its loss. */
 static double add_gradient(const model *m, uint64_t sample, double *gradient)
@@ -81,16 +86,18 @@ static hk_status synchronize(model *m, hk_comm *comm)
     return status;
 }
 
-/* Trains until the end, a failure, or a join, which sets *next. */
+/* Trains until the end, a notice, a failure, or a join, which sets *next. */
 static hk_status train(model *m, hk_comm *comm, hk_comm **next)
 {
     hk_status status = synchronize(m, comm);
     while (!status && !*next && m->step < (uint64_t)steps) {
+        if (has_notice) return HK_OK;
         status = train_step(m, comm);
         if (!status) status = hk_comm_admit(comm, m->max_ranks, next);
     }
-    /* Nobody leaves while another rank may still need its model. */
-    return status || *next ? status : hk_barrier(comm, NULL, NULL);
+    if (status || *next || (status = hk_barrier(comm, NULL, NULL))) return status;
+    finished = 1;
+    return hk_barrier(comm, NULL, NULL); /* no rank leaves before all have finished */
 }
 
 /* Compares the loss with that of one process that trains alone. */
@@ -141,17 +148,21 @@ int main(int argc, char **argv)
         fputs("usage: fault_tolerant [--steps N] [--step-ms MS] [--kill RANK@STEP]...\n", stderr);
         return 2;
     }
+    signal(SIGTERM, on_notice);
     for (;;) {
         hk_comm *next = NULL;
         const hk_status status = train(&m, comm, &next);
-        if (!status && !next) break;
+        if (!next && (!status || has_notice)) break;
         if (status && (status == HK_MISMATCH || !hk_breaks(status))) return failed(comm);
-        if (status && hk_comm_shrink(comm, m.step, &next, NULL)) return failed(NULL);
+        if (status && hk_comm_shrink(comm, m.step, &next, NULL)) {
+            if (finished) break; /* the others have passed the last barrier */
+            return failed(NULL);
+        }
         hk_comm_destroy(comm);
         comm = next;
     }
-    const int wrong = check(&m, comm);
+    const int code = finished ? check(&m, comm) : 128 + SIGTERM;
     fflush(stdout); /* once a rank has exited with an error, the launcher ends the others */
     hk_comm_destroy(comm);
-    return wrong;
+    return code;
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The names of join requests and the contents of offers. */
+ * The names of join requests, the contents of offers, and the messages that relay them. */
 #include "comm/recovery/join_dir.h"
 
 #include "target.h"
@@ -22,5 +22,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     /* With a correct checksum, the fuzzer reaches the checks behind it. */
     offer.checksum = hki_join_offer_checksum(&offer);
     check_offer(&offer);
+
+    static hki_join_message message;
+    if (size) memcpy(&message, data, hki_min(size, sizeof message));
+    if (!hki_join_message_is_valid(&message, size)) return 0;
+    if (size > sizeof message || strlen(message.header.fingerprint) >= HKI_FINGERPRINT_BYTES)
+        abort();
     return 0;
 }

@@ -239,7 +239,7 @@ HK_API hk_status hk_comm_grow(hk_comm *comm, int ranks, const hk_id *id, int ran
 /* Admits processes that wait in hk_comm_create_env with HOCKET_JOIN=1, up to a size of `max_ranks`:
  * see docs/guides/recovery-launch.md. All ranks call it between steps. It returns as hk_comm_grow,
  * but with HK_OK and *newcomm NULL if nobody joined. It does not communicate if `comm` is full or
- * HOCKET_JOIN_DIR is unset. */
+ * HOCKET_JOIN_DIR is unset. Like hk_comm_shrink, it makes the default heartbeat timeout 10 s. */
 HK_API hk_status hk_comm_admit(hk_comm *comm, int max_ranks, hk_comm **newcomm);
 
 /* Waits, within the time limit, until the other ranks have received what this rank sent, and then

@@ -101,7 +101,11 @@ def grow(old: Handle, ranks: int, comm_id: bytes | None, init_timeout: float | N
 
 def admit(old: Handle, max_ranks: int, variables: dict[str, str] | None = None) -> Handle | None:
     check_unsigned(f"rank {old.rank}: admit: max_ranks", max_ranks)
-    if old.at and (old.ranks == max_ranks or "HOCKET_JOIN_DIR" not in os.environ):
-        return None  # as the library would, but without a thread in each step
+    if max_ranks and (old.ranks >= max_ranks or "HOCKET_JOIN_DIR" not in os.environ):
+        with old._lock:  # the call sends nothing, so it needs no thread
+            if old.at:
+                at = ctypes.byref(ctypes.c_void_p())
+                check(old.lib.free.hk_comm_admit(old.at, old.ranks, at), old.errors)
+                return None
     call = _variables.overriding(variables or {})(old.lib.free.hk_comm_admit)
     return _replace(old, lambda at: call(old.at, max_ranks, at))

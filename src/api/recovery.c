@@ -89,8 +89,5 @@ HK_API hk_status hk_comm_admit(hk_comm *comm, int max_ranks, hk_comm **newcomm)
         return refuse(comm, __func__,
                       "max_ranks is less than 1: pass the size up to which comm may grow");
     if ((status = check_replaceable(comm, __func__, false))) return status;
-    const uint32_t most = (uint32_t)hki_min((uint64_t)max_ranks, HKI_MAX_MEMBERS);
-    if (comm->routes.shape.ranks >= most) return HK_OK;
-    const char *dir = hki_env_path("HOCKET_JOIN_DIR");
-    return dir ? hki_comm_admit(comm, dir, most, newcomm) : HK_OK;
+    return hki_comm_admit(comm, (uint32_t)hki_min((uint64_t)max_ranks, HKI_MAX_MEMBERS), newcomm);
 }

@@ -38,7 +38,7 @@ static const hki_setting table[] = {
      .field = "heartbeat_timeout_us",
      .help = "Fail-fast: a rank that is stopped or unreachable for this long fails the operations "
              "that need it. When off, it is named in a warning after 3 s, and only HOCKET_TIMEOUT "
-             "ends them."},
+             "ends them. In a job that can recover, the default is 10 s."},
     {"HOCKET_TRANSPORT", TEXT("auto, or a name from `hocket info transports`"),
      .default_value = "auto", .field = "transport", .must_agree = true,
      .help = "Transport between ranks. auto is shared memory within a host and TCP between hosts. "
@@ -100,10 +100,12 @@ static const hki_setting table[] = {
              "all ranks of a job that spans allocations. Set by `hocket run`."},
     {"HOCKET_JOIN", HKI_SETTING_SWITCH, .default_value = "off",
      .help = "This process joins a running job: hk_comm_create_env waits, for at most "
-             "HOCKET_TIMEOUT, until hk_comm_admit admits it. Set by `hocket run --respawn`."},
+             "HOCKET_TIMEOUT, until hk_comm_admit admits it. Set by `hocket run` with "
+             "--respawn or --join."},
     {"HOCKET_JOIN_DIR", PATH("a folder name, or off"), .default_value = "off", .must_agree = true,
-     .help = "Private folder through which processes join a running job. Use one for each job, on "
-             "a file system that all hosts share. If unset, `hocket run --respawn` creates one."},
+     .help =
+         "Private folder through which processes join a running job. Use one for each job, on "
+         "a file system that all hosts share. If unset, `hocket run` creates one on each host."},
     {"HOCKET_ADDR", TEXT("a host name or address"),
      .help = "Where rank 0 listens for bootstrap. Unset: a Unix socket on one host, and otherwise "
              "the address that the launcher gives."},

@@ -210,7 +210,8 @@ def test_bad_input_is_explained() -> None:
             ("--respawn", "--respawn needs --min-ranks"),
             ("--min-ranks 3", "is more than -n 2"),
             ("--min-ranks 1 --max-respawns 2", "--max-respawns needs --respawn"),
-            ("--min-ranks 1 --respawn --nodes 2 --node 0 --master 127.0.0.1:1", "set HOCKET_JOIN"),
+            ("--join 127.0.0.1", "--join 127.0.0.1: give ADDR:PORT"),
+            ("--join 127.0.0.1:65534", "joins use the port plus 2"),
         ]:
             assert c.run(f"-n 2 {options}", "true") == 2 and message in c.log()
         (c.folder / "file").touch()

@@ -62,6 +62,36 @@ def test_documented_loop(tmp_path):
     assert run(3, tmp_path, documented_loop, lost=(1,))[::2] == [(2, [6, -6 * 66])] * 2
 
 
+def losing_a_rank_at_the_end(rank, ranks, place, victim, passes):
+    """The victim dies in the second barrier, which the rank `passes` completes."""
+    os.environ["HOCKET_HOST_KEY"] = f"host{rank}"
+    barrier, calls = hocket.Comm.barrier, []
+
+    def last_barrier(comm):
+        calls.append(barrier(comm) if len(calls) != 1 else None)
+        if len(calls) == 2:
+            say(f"{place}{rank}")
+            for other in range(ranks):
+                wait_until(f"{place}{other}")
+            if rank == victim:
+                die()
+            if rank != passes:
+                barrier(comm)
+
+    hocket.Comm.barrier = last_barrier
+    names = {"hocket": hocket, "gradient": lambda comm, state: numpy.ones(1)}
+    exec(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.S)[-1], names)
+    comm, state = names["train"](hocket.init(rank, ranks, place), numpy.zeros(2), 2)
+    with comm:
+        return comm.rank, state.tolist()
+
+
+@pytest.mark.parametrize("passes", [0, 2])
+def test_a_death_in_the_last_barrier_loses_no_result(passes, tmp_path):
+    program = functools.partial(losing_a_rank_at_the_end, victim=1, passes=passes)
+    assert run(3, tmp_path, program, lost=(1,))[::2] == [(0, [2, -6]), (2, [2, -6])]
+
+
 def interrupted(rank, ranks, place):
     comm = hocket.init(rank, ranks, place)
     if rank == 1:

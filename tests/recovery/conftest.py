@@ -14,6 +14,9 @@ def pytest_addoption(parser):
     parser.addoption("--placements", default="shm,tcp,mixed", help="also: ib")
     parser.addoption("--ddp-rounds", type=int, default=2, help="DDP jobs with random kills")
     parser.addoption("--ddp-kills", type=int, default=10, help="in each; a job lasts for about 15")
+    parser.addoption("--spot-jobs", type=int, default=100, help="jobs on preemptible hosts")
+    parser.addoption("--spot-api", default="torch", help="also: numpy")
+    parser.addoption("--spot-report", help="a file that gets each job's events and outcome")
 
 
 def pytest_configure(config):
@@ -28,6 +31,8 @@ def pytest_generate_tests(metafunc):
     if "placement" in metafunc.fixturenames:
         only_first = option.quick and metafunc.function.__name__ in ("test_large", "test_cycles")
         metafunc.parametrize("placement", option.placements.split(",")[: 1 if only_first else None])
+    if "spot_job" in metafunc.fixturenames:
+        metafunc.parametrize("spot_job", range(option.spot_jobs))
     if "ddp_round" in metafunc.fixturenames:
         metafunc.parametrize("ddp_round", range(option.ddp_rounds))
 

@@ -39,8 +39,13 @@ static void end_job(launch_job *j, int code, int sig)
     if (j->ending) return;
     j->ending = true;
     j->asked = sig;
-    j->kill_us = launch_clock_us() + LAUNCH_GRACE_US;
-    signal_groups(j, sig);
+    /* A preemption notice. A rank needs time to finish its step, and its data loaders too. */
+    const bool is_notice = j->o->min_ranks && code == TOOL_SIGNAL + SIGTERM && j->broken_off;
+    j->grace_us = is_notice ? LAUNCH_NOTICE_US : LAUNCH_GRACE_US;
+    j->kill_us = launch_clock_us() + j->grace_us;
+    for (int i = 0; i < j->o->ranks; i++)
+        if (j->ranks[i].pid > 0 && !j->ranks[i].ended)
+            kill(j->ranks[i].pid * (is_notice && launch_status_is_direct(j, i) ? 1 : -1), sig);
     signal_groups(j, SIGCONT);
 }
 
@@ -124,6 +129,7 @@ static bool reap_one(launch_job *j)
         j->groups[i] = 0;
     }
     waitpid(info.si_pid, NULL, 0);
+    if (info.si_pid == j->relay) j->relay = 0;
     if (i < 0) return true;
     j->ranks[i].ended = true;
     const bool exited = info.si_code == CLD_EXITED;
@@ -197,6 +203,18 @@ static void count_members(const launch_job *j, int *running, int *finished)
         if (!j->ranks[i].code && is_member(j, i)) ++*(j->ranks[i].ended ? finished : running);
 }
 
+/* Returns how many ranks may yet join the job through its members on other hosts. */
+static int count_joining(const launch_job *j, int finished)
+{
+    int waiting = 0, failed = 0;
+    for (int i = 0; j->relay && !finished && i < j->o->ranks; i++) {
+        waiting += !j->ranks[i].ended && !is_member(j, i);
+        failed += j->ranks[i].code && !j->ranks[i].tolerated;
+    }
+    const int respawns = j->o->max_respawns - j->respawns;
+    return waiting + (failed < respawns ? failed : respawns);
+}
+
 static void respawn(launch_job *j, int i)
 {
     const launch_rank failed = j->ranks[i];
@@ -209,14 +227,14 @@ static void respawn(launch_job *j, int i)
     j->ranks[i] = failed;
 }
 
-static void tolerate(launch_job *j, int i, int running, int finished)
+static void tolerate(launch_job *j, int i, int remaining, bool continues)
 {
-    const bool replace = running && j->respawns < j->o->max_respawns;
+    const bool replace = continues && j->respawns < j->o->max_respawns;
     char sequel[96];
-    snprintf(sequel, sizeof sequel, "; %d of %d ranks remain%s", running + finished, j->o->ranks,
-             replace                         ? ", starting a replacement"
-             : running && j->o->max_respawns ? ", --max-respawns is reached"
-                                             : "");
+    snprintf(sequel, sizeof sequel, "; %d of %d ranks remain%s", remaining, j->o->ranks,
+             replace                           ? ", starting a replacement"
+             : continues && j->o->max_respawns ? ", --max-respawns is reached"
+                                               : "");
     if (cause_of_end(j, i) > SUFFERS && is_member(j, i)) j->tolerated_code = j->ranks[i].code;
     launch_rank *r = &j->ranks[i];
     r->tolerated = true;
@@ -262,20 +280,30 @@ static void tolerate_failures(launch_job *j)
     int running, finished;
     kill_stopped_ranks(j);
     count_members(j, &running, &finished);
-    if (running + finished < j->o->min_ranks) return end_without_enough_ranks(j);
+    const int joining = count_joining(j, finished);
+    if (running + finished + joining < j->o->min_ranks) return end_without_enough_ranks(j);
     for (int i = 0; i < j->o->ranks; i++)
         if (j->ranks[i].code && !launch_is_replacement(j, i) && !launch_status_has_joined(j, i))
             return;
     for (int i = 0; i < j->o->ranks; i++)
-        if (j->ranks[i].code && !j->ranks[i].tolerated) tolerate(j, i, running, finished);
-    if (!running && j->alive) end_job(j, TOOL_OK, SIGTERM); /* nobody can admit the rest */
+        if (j->ranks[i].code && !j->ranks[i].tolerated)
+            tolerate(j, i, running + finished, running || joining);
+    if (!running && !joining && j->alive) end_job(j, TOOL_OK, SIGTERM); /* nobody can admit them */
+}
+
+static void update_relay(const launch_job *j)
+{
+    bool has_member = false;
+    for (int i = 0; j->relay && i < j->o->ranks; i++)
+        has_member |= is_running_member(j, i) && !activity_of(j, i)->excluded;
+    if (j->relay) *j->has_member = has_member;
 }
 
 /* No signal tells that a replacement's join has failed after the last member has ended, or that an
  * excluded rank has stopped behind a wrapper. */
 static bool needs_polling(const launch_job *j)
 {
-    return j->o->min_ranks && (j->respawns || j->alive < j->o->ranks);
+    return j->o->min_ranks && (j->respawns || j->o->joins || j->alive < j->o->ranks);
 }
 
 /* ---- The loop */
@@ -320,7 +348,7 @@ static void on_time(launch_job *j)
     if (needs_polling(j)) tolerate_failures(j);
     if (now >= j->kill_us) {
         fprintf(stderr, "%s: %d of %d ranks did not end within %u s: killed\n", j->o->name,
-                j->alive, j->o->ranks, LAUNCH_GRACE_US / 1000000u);
+                j->alive, j->o->ranks, (unsigned)(j->grace_us / 1000000U));
         kill_all(j);
     }
 }
@@ -349,6 +377,7 @@ static void watch(launch_job *j)
             launch_output_drain(j, i, false);
         on_signals(j);
         on_time(j);
+        update_relay(j);
     }
 }
 
@@ -385,7 +414,7 @@ static void name_job(launch_job *j)
  * port free now. */
 static int find_master_port(const launch_options *o)
 {
-    if (o->nodes > 1) {
+    if (o->addr) {
         const long port = strtol(o->port, NULL, 10);
         return port > 0 && port < 65535 ? (int)port + 1 : 0;
     }
@@ -406,9 +435,9 @@ static void say_settings(const launch_job *j)
         fprintf(stderr, "%s: OMP_NUM_THREADS=%d for each rank (unset before)\n", o->name,
                 launch_cpus_threads(j->cpus));
     if (!o->verbose) return;
-    const int first = j->first_rank, last = first + o->ranks - 1, all = o->ranks * o->nodes;
+    const int first = j->first_rank, last = first + o->ranks - 1, all = launch_job_ranks(o);
     fprintf(stderr, "%s: ranks %d to %d of %d, %s %s\n", o->name, first, last, all,
-            o->nodes > 1 ? "meeting at" : "job", o->nodes > 1 ? o->addr : j->id);
+            o->addr ? "meeting at" : "job", o->addr ? o->addr : j->id);
 }
 
 char *launch_self(void)
@@ -444,7 +473,8 @@ int launch(const launch_options *o)
     take_signals(&j, &old);
     if (!launch_join_dir_create(&j)) return TOOL_COMMUNICATOR;
     launch_clock_start();
-    if (j.signals < 0 || pipe2(j.exec_error, O_CLOEXEC | O_NONBLOCK) || !launch_keep(&j)) {
+    if (j.signals < 0 || !launch_relay_start(&j) || pipe2(j.exec_error, O_CLOEXEC | O_NONBLOCK) ||
+        !launch_keep(&j)) {
         fprintf(stderr, "%s: %s\n", o->name, strerror(errno));
         launch_join_dir_remove(&j);
         return TOOL_COMMUNICATOR;
@@ -458,6 +488,7 @@ int launch(const launch_options *o)
     }
     if (o->timeout_us) j.limit_us = launch_clock_us() + o->timeout_us;
     watch(&j);
+    if (j.relay && !kill(j.relay, SIGKILL)) waitpid(j.relay, NULL, 0);
     launch_keep_end(&j);
     sigprocmask(SIG_SETMASK, &old, NULL);
     if (j.code <= TOOL_OK) j.code = launch_check_failures(&j);

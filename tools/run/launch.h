@@ -8,6 +8,7 @@
 #ifndef HOCKET_LAUNCH_H
 #define HOCKET_LAUNCH_H
 
+#include "comm/recovery/join_dir.h"
 #include "common/tool.h"
 #include "engine/launcher.h"
 #include "why/job.h"
@@ -15,6 +16,7 @@
 #include <limits.h>
 #include <poll.h>
 #include <sched.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <sys/types.h>
 
@@ -22,13 +24,17 @@
 /* For the rank that made another fail to end itself: hk_fail and hk_comm_destroy wait until the
  * others have heard why. */
 #define LAUNCH_BLAME_US 2000000u
-#define LAUNCH_FINGERPRINT_BYTES 64
+#define LAUNCH_NOTICE_US 120000000u /* the grace period of SIGTERM with --min-ranks */
+#define LAUNCH_JOIN_PORT 2          /* after that of --master, and PyTorch's store */
 
 typedef struct launch_options {
     const char *name;        /* "hocket run", for messages */
     int ranks;               /* to start here */
     int node, nodes;         /* this machine among the job's; each starts as many ranks */
-    const char *addr, *port; /* where rank 0 listens; nodes > 1 only */
+    const char *addr, *port; /* where rank 0 listens, or the member to join; NULL: one machine */
+    bool joins;              /* the job is running already */
+    int job_ranks;           /* with which that job has started */
+    hki_join_hosts hosts;    /* its other members then */
     uint64_t timeout_us;     /* 0: none */
     bool unbound, prefix, verbose;
     const char *transport, *pace; /* NULL: as the environment says */
@@ -36,7 +42,7 @@ typedef struct launch_options {
     int min_ranks;                /* with which the job continues here; 0: any failure ends it */
     int max_respawns;             /* replacements to start here, in total */
     char **argv;                  /* program and arguments, NULL-terminated */
-    char fingerprint[LAUNCH_FINGERPRINT_BYTES]; /* of argv; nodes > 1 only */
+    char fingerprint[HKI_FINGERPRINT_BYTES]; /* of argv; only with addr */
 } launch_options;
 
 /* Starts the ranks, waits for all, leaves nothing behind. Returns the exit code. */
@@ -87,7 +93,7 @@ typedef struct launch_job {
     bool broken_off;                      /* by a signal to the launcher or the time limit */
     int asked;                            /* the signal that asked the ranks to end */
     uint64_t limit_us, blame_us, kill_us; /* UINT64_MAX: never */
-    uint64_t started_ns;
+    uint64_t started_ns, grace_us;
     int signals;       /* signalfd */
     int exec_error[2]; /* pipe: errno of a rank that could not run the program */
     struct pollfd *polls;
@@ -100,11 +106,18 @@ typedef struct launch_job {
     int keeper_pipe;
     pid_t keeper;
     char join_dir[PATH_MAX]; /* the launcher's own HOCKET_JOIN_DIR, or "" */
+    pid_t relay;             /* 0: there is none, or it has found no member on any host */
+    atomic_bool *has_member; /* shared with the relay: a rank of the job runs here */
 } launch_job;
 
 static inline bool launch_is_replacement(const launch_job *j, int i)
 {
-    return j->ranks[i].slot >= j->o->ranks;
+    return j->o->joins || j->ranks[i].slot >= j->o->ranks;
+}
+
+static inline int launch_job_ranks(const launch_options *o)
+{
+    return o->job_ranks ? o->job_ranks : o->ranks * o->nodes;
 }
 
 /* launch_rank.c: forks rank i, false if the kernel refuses. */
@@ -117,9 +130,13 @@ void launch_output_open(launch_rank *, int write_end[2]);
 void launch_output_drain(launch_job *, int i, bool closes); /* else only a pipe that has ended */
 /* launch_join.c: returns the user's HOCKET_JOIN_DIR, or NULL. */
 const char *launch_join_dir_given(void);
-/* Creates join_dir if --respawn needs it. Returns false after printing an error. */
+/* Creates join_dir if ranks may join. Returns false after printing an error. */
 bool launch_join_dir_create(launch_job *);
 void launch_join_dir_remove(const launch_job *);
+/* launch_relay.c: starts the process that relays join requests, if the job needs it. */
+bool launch_relay_start(launch_job *);
+/* Takes `nodes`, `job_ranks` and `hosts` from the member at `addr`. Exits on failure. */
+void launch_relay_find_job(launch_options *);
 /* launch_activity.c */
 void launch_activity_open(launch_job *);
 /* Reports a tolerated failure that no shrink has followed. Returns its exit code, or TOOL_OK. */
@@ -132,6 +149,8 @@ void launch_flight_note_end(const launch_job *, int i);
 void launch_flight_note_interrupt(const launch_job *);
 /* Returns whether the current process of rank i has had a communicator of the job. */
 bool launch_status_has_joined(const launch_job *, int i);
+/* Returns whether the process that was started for rank i uses hocket itself. */
+bool launch_status_is_direct(const launch_job *, int i);
 /* Returns whether a signal or a debugger has stopped a process of rank i that uses hocket. */
 bool launch_status_is_stopped(const launch_job *, int i);
 /* Returns the records of the ranks' running processes. Each `rank` is an index into the job's. */

@@ -44,7 +44,10 @@ int launch_check_failures(const launch_job *j)
     const launch_failure *first = NULL;
     for (int k = 0; j->activity && k < j->nfailures; k++) {
         const hki_launcher_record *a = &j->activity[j->failures[k].slot];
-        if (!a->member || a->excluded) continue;
+        /* Without a survivor here, only the admission of its replacement shows the shrink. */
+        const int slot = j->ranks[j->failures[k].rank - j->first_rank].slot;
+        const bool is_replaced = slot != j->failures[k].slot && j->activity[slot].member;
+        if (!a->member || a->excluded || is_replaced) continue;
         if (!first || (j->activity[first->slot].suffers && !a->suffers)) first = &j->failures[k];
     }
     if (!first) return TOOL_OK;

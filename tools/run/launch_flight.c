@@ -79,6 +79,16 @@ bool launch_status_is_stopped(const launch_job *j, int i)
     return stopped;
 }
 
+bool launch_status_is_direct(const launch_job *j, int i)
+{
+    flight_job job = launch_flight_read(j);
+    bool is_direct = false;
+    for (size_t k = 0; k < job.n; k++)
+        is_direct |= (pid_t)job.ranks[k].record->header.pid == j->ranks[i].pid;
+    flight_job_free(&job);
+    return is_direct;
+}
+
 void launch_flight_print_cause(const launch_job *j, FILE *to)
 {
     flight_jobs jobs;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * --respawn: the folder through which replacements join the job. */
+ * The folder through which replacements join the job. */
 #include "launch.h"
 
 #include "common/output.h"
@@ -21,12 +21,13 @@ const char *launch_join_dir_given(void)
 
 bool launch_join_dir_create(launch_job *j)
 {
-    if (!j->o->max_respawns || launch_join_dir_given()) return true;
+    const bool admits = j->o->max_respawns || (j->o->min_ranks && j->o->addr);
+    if (!admits || launch_join_dir_given()) return true;
     const char *tmp = getenv("TMPDIR");
     if (!tmp || *tmp != '/') tmp = "/tmp";
     snprintf(j->join_dir, sizeof j->join_dir, "%s" PREFIX "XXXXXX", tmp);
     if (mkdtemp(j->join_dir)) return true;
-    output_line(stderr, "%s: --respawn: cannot create a folder in %s: %s: set TMPDIR", j->o->name,
+    output_line(stderr, "%s: cannot create a folder for joins in %s: %s: set TMPDIR", j->o->name,
                 tmp, strerror(errno));
     return false;
 }

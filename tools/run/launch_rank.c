@@ -2,6 +2,7 @@
  * What happens between fork and exec to make a process rank i of the job. */
 #include "launch.h"
 
+#include "comm/recovery/members.h"
 #include "common/output.h"
 
 #include <errno.h>
@@ -30,7 +31,7 @@ static void set_rendezvous_address(const launch_job *j)
                                          "HOCKET_COMMAND"};
     for (unsigned i = 0; i < sizeof others / sizeof *others; i++)
         unsetenv(others[i]); /* an outer job's */
-    if (j->o->nodes > 1) {
+    if (j->o->addr) {
         setenv("HOCKET_ADDR", j->o->addr, 1);
         setenv("HOCKET_PORT", j->o->port, 1);
         setenv("HOCKET_COMMAND", j->o->fingerprint, 1);
@@ -41,7 +42,7 @@ static void set_rendezvous_address(const launch_job *j)
         setenv("HOCKET_JOB", job, 1);
     }
     if (!j->master_port) return;
-    setenv("MASTER_ADDR", j->o->nodes > 1 ? j->o->addr : "127.0.0.1", 1);
+    setenv("MASTER_ADDR", j->o->addr ? j->o->addr : "127.0.0.1", 1);
     set_number("MASTER_PORT", j->master_port);
 }
 
@@ -65,10 +66,14 @@ static void set_environment(const launch_job *j, int i)
     set_join_variables(j, i);
     setenv("HOCKET_LAUNCH", j->id, 1);
     const launch_options *o = j->o;
-    set_number("HOCKET_RANK", j->first_rank + i);
-    set_number("RANK", j->first_rank + i);
-    set_number("HOCKET_RANKS", o->ranks * o->nodes);
-    set_number("WORLD_SIZE", o->ranks * o->nodes);
+    const int ranks = launch_job_ranks(o), rank = (j->first_rank + i) % ranks;
+    set_number("HOCKET_RANK", rank);
+    /* The real rank 0 is running, and a script may let it clear the output folder. */
+    set_number("RANK", rank || !launch_is_replacement(j, i) ? rank : ranks > 1 ? ranks - 1 : 1);
+    set_number("HOCKET_RANKS", ranks);
+    set_number("WORLD_SIZE", ranks);
+    if (o->min_ranks && !hki_env("HOCKET_HEARTBEAT_TIMEOUT"))
+        set_number("HOCKET_HEARTBEAT_TIMEOUT", HKI_RECOVERY_HEARTBEAT_US / 1000000);
     set_number("LOCAL_RANK", i);
     set_number("LOCAL_WORLD_SIZE", o->ranks);
     set_rendezvous_address(j);

@@ -10,16 +10,18 @@
 static launch_options given = {.name = "hocket run", .nodes = 1};
 static bool node_given, respawn;
 
-static void take_master(struct argp_state *state, char *text)
+static void take_address(struct argp_state *state, const char *option, const char *text)
 {
     static char room[512];
     snprintf(room, sizeof room, "%s", text);
     char *copy = room, *colon = strrchr(copy, ':');
     if (!colon || colon == copy || !colon[1]) {
-        argp_error(state, "--master %s: give ADDR:PORT, such as 10.0.0.1:29500", text);
+        argp_error(state, "%s %s: give ADDR:PORT, such as 10.0.0.1:29500", option, text);
         return;
     }
-    tool_number(state, "--master: port", colon + 1, 1, 65535);
+    char what[32];
+    snprintf(what, sizeof what, "%s: port", option);
+    tool_number(state, what, colon + 1, 1, 65535);
     *colon = 0;
     if (*copy == '[' && colon[-1] == ']') {
         copy++;
@@ -29,17 +31,30 @@ static void take_master(struct argp_state *state, char *text)
     given.port = colon + 1;
 }
 
+static void take_master(struct argp_state *state, char *text)
+{
+    if (!given.joins) take_address(state, "--master", text);
+}
+
+static void take_join(struct argp_state *state, char *text)
+{
+    take_address(state, "--join", text);
+    given.joins = true;
+}
+
 static void check_recovery(struct argp_state *state)
 {
     launch_options *o = &given;
+    const char *join = hki_env("HOCKET_LAUNCH") ? NULL : hki_env("HOCKET_JOIN");
+    o->joins |= o->addr && join && hki_is_on(join);
+    if (o->joins && !o->min_ranks) o->min_ranks = 1;
     if (o->min_ranks > o->ranks)
         argp_error(state, "--min-ranks %d is more than -n %d: it counts this machine's ranks",
                    o->min_ranks, o->ranks);
     if (respawn && !o->min_ranks) argp_error(state, "--respawn needs --min-ranks");
     if (o->max_respawns && !respawn) argp_error(state, "--max-respawns needs --respawn");
-    if (respawn && o->nodes > 1 && !launch_join_dir_given())
-        argp_error(state, "--respawn with --nodes: set HOCKET_JOIN_DIR to a private folder that "
-                          "all machines share");
+    if (o->min_ranks && o->addr && strtol(o->port, NULL, 10) > 65535 - LAUNCH_JOIN_PORT)
+        argp_error(state, "port %s: joins use the port plus 2: give a lower one", o->port);
     if (respawn && !o->max_respawns) o->max_respawns = DEFAULT_RESPAWNS;
 }
 
@@ -48,11 +63,12 @@ static void check(struct argp_state *state)
     const launch_options *o = &given;
     if (!o->ranks) argp_error(state, "no number of ranks: give -n, such as -n 4");
     if (!o->argv || !o->argv[0]) argp_error(state, "no program: give it after `--`");
+    check_recovery(state);
+    if (o->joins) return;
     if (o->nodes > 1 && (!o->addr || !node_given))
         argp_error(state, "--nodes %d needs --node and --master", o->nodes);
-    if (o->nodes == 1 && (o->addr || node_given))
+    if (o->nodes == 1 && (o->addr || node_given) && !(o->addr && o->min_ranks))
         argp_error(state, "--node and --master are for several machines: give --nodes");
-    check_recovery(state);
     if (o->node >= o->nodes)
         argp_error(state, "--node %d is not below --nodes %d: machines count from 0", o->node,
                    o->nodes);
@@ -117,6 +133,10 @@ static const tool_option options[] = {
      .flag = &respawn},
     {"max-respawns", "K", 4, "respawn at most K ranks on this machine (default 10)",
      .integer = &given.max_respawns, .low = 1, .high = 4096},
+    {"join", "ADDR:PORT", 4,
+     "add the ranks to a running job that has --min-ranks: the address of any of its machines, and "
+     "the port of its --master",
+     .parse = take_join},
     {0},
 };
 
@@ -133,7 +153,8 @@ static const char doc[] =
     "Examples:\n"
     "  hocket run -n 4 -- ./train --epochs 3\n"
     "  hocket run -n 4 --ranks-per-host 2 --pace 1gbit -- ./train\n"
-    "  hocket run -n 8 --nodes 2 --node 0 --master 10.0.0.1:29500 -- ./train";
+    "  hocket run -n 8 --nodes 2 --node 0 --master 10.0.0.1:29500 -- ./train\n"
+    "  hocket run -n 8 --join 10.0.0.2:29500 -- ./train";
 
 static int run(int argc, char **argv)
 {
@@ -143,7 +164,10 @@ static int run(int argc, char **argv)
                           .args_doc = "-- PROGRAM [ARGS...]",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, ARGP_IN_ORDER);
-    if (given.nodes > 1) launch_set_fingerprint(&given);
+    if (given.joins)
+        launch_relay_find_job(&given);
+    else if (given.addr)
+        launch_set_fingerprint(&given);
     return launch(&given);
 }
 

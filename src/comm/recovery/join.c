@@ -6,7 +6,8 @@
 #include "comm/recovery/join_dir.h"
 #include "comm/lifecycle.h"
 #include "diag/log.h"
-#include "comm/recovery/members.h"
+#include "net/tcp/tcp_address.h"
+#include "comm/recovery/membership.h"
 
 #define POLL_US 20000
 #define FIRST_PAUSE_US 100000 /* after a failed attempt; it doubles */
@@ -48,7 +49,8 @@ static hk_status poll_offer(const char *dir, const hk_id *address, uint64_t dead
                             hki_join_offer *offer)
 {
     for (bool offered = false; !offered;) {
-        hki_join_request request = {.address = *address};
+        hki_join_request request = {.machine = hki_machine_key(), .address = *address};
+        hki_random(&request.token, sizeof request.token);
         if (hki_now_us() >= deadline_us) return HK_TIMEOUT;
         void *lock = hki_join_request_create(dir, &request);
         if (!lock)
@@ -116,8 +118,9 @@ hk_status hki_comm_join(hk_comm **comm, const hk_config *given)
 
 typedef struct admit_call {
     const char *dir;
-    hki_join_request *requests; /* rank 0 only, like the other fields */
+    hki_join_request *requests; /* that this rank has found */
     uint32_t n;
+    bool answers; /* this rank was chosen to write the offers */
     hk_id id;
 } admit_call;
 
@@ -131,7 +134,7 @@ static void warn_once(const char *what, const char *why)
 
 static bool on_one_machine(const hk_comm *comm, const admit_call *a)
 {
-    const uint64_t here = comm->routes.peers[0]->machine;
+    const uint64_t here = comm->routes.peers[comm->routes.shape.rank]->machine;
     bool all = true;
     for (uint32_t r = 0; r < comm->routes.shape.ranks; r++)
         all &= comm->routes.peers[r]->machine == here;
@@ -140,16 +143,50 @@ static bool on_one_machine(const hk_comm *comm, const admit_call *a)
     return all;
 }
 
-/* Returns how many processes have an offer. */
-static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
+static bool is_first_on_machine(const hki_routes *routes, uint32_t rank)
+{
+    uint32_t first = 0;
+    while (routes->peers[first]->machine != routes->peers[rank]->machine)
+        first++;
+    return first == rank;
+}
+
+/* Lets this host's launcher find the job after all its ranks have died. */
+static void write_hosts(const hk_comm *comm, const char *dir)
+{
+    const hki_routes *routes = &comm->routes;
+    hki_join_hosts hosts = {0};
+    for (uint32_t r = 0; r < routes->shape.ranks && hosts.n < HKI_COUNT(hosts.address); r++) {
+        const hki_peer *peer = routes->peers[r];
+        if (r == routes->shape.rank || !is_first_on_machine(routes, r)) continue;
+        const uint32_t known = hki_peer_known_address(peer);
+        memcpy(hosts.address[hosts.n++], peer->address[known ? known - 1 : 0], 16);
+    }
+    if (hosts.n) hki_join_hosts_write(dir, &hosts);
+}
+
+/* One rank of each machine looks for requests, since the folder need not be shared. */
+static void prepare(hk_comm *comm, const char *dir)
+{
+    hki_lock_take(&comm->engine->lock);
+    hki_expect_failures(comm->engine);
+    hki_lock_give(&comm->engine->lock);
+    comm->has_admitted = true;
+    comm->lists_requests = is_first_on_machine(&comm->routes, comm->routes.shape.rank);
+    if (dir && comm->lists_requests && hki_join_dir_check(dir, (char[160]){0}))
+        write_hosts(comm, dir);
+}
+
+static void list_requests(admit_call *a, uint32_t most)
 {
     char error[160];
-    if (!hki_join_dir_check(a->dir, error)) {
-        warn_once("", error);
-        return 0;
-    }
+    if (!hki_join_dir_check(a->dir, error)) return warn_once("", error);
     a->requests = hki_alloc(most * sizeof *a->requests);
-    if (!a->requests || !(a->n = hki_join_requests_list(a->dir, a->requests, most))) return 0;
+    if (a->requests) a->n = hki_join_requests_list(a->dir, a->requests, most);
+}
+
+static bool write_offers(const hk_comm *comm, admit_call *a)
+{
     const uint32_t members = comm->routes.shape.ranks;
     int r = hki_id_create_for(&a->id, on_one_machine(comm, a));
     if (r) warn_once("cannot listen on a port: ", strerror(-r));
@@ -159,52 +196,61 @@ static uint32_t write_offers(const hk_comm *comm, admit_call *a, uint32_t most)
         r = hki_join_offer_write(a->dir, &a->requests[i], offer);
         if (r) warn_once("cannot write to HOCKET_JOIN_DIR: ", strerror(-r));
     }
-    return r ? 0 : a->n;
+    return !r;
 }
 
 static void clean_up(admit_call *a)
 {
-    if (a->n) hki_connect_back_end(hki_id_job(&a->id), 0, true);
+    if (a->answers) hki_connect_back_end(hki_id_job(&a->id), 0, true);
     hki_id_close(&a->id);
-    for (uint32_t i = 0; i < a->n; i++)
+    for (uint32_t i = 0; a->answers && i < a->n; i++)
         hki_join_offer_remove(a->dir, &a->requests[i]);
     hki_free(a->requests);
 }
 
-static hk_status grow(hk_comm *comm, const admit_call *a, uint32_t ranks, hk_comm **out)
+/* Without an id, all members fail at once. */
+static hk_status grow(hk_comm *comm, admit_call *a, uint32_t ranks, hk_comm **out)
 {
     const uint32_t rank = comm->routes.shape.rank, added = ranks - comm->routes.shape.ranks;
-    for (uint32_t i = 0; i < a->n; i++)
+    const bool has_id = a->answers && write_offers(comm, a);
+    for (uint32_t i = 0; has_id && i < a->n; i++)
         hki_join_request_remove(a->dir, &a->requests[i]);
     hk_config config = HK_CONFIG_INIT;
     hki_lock_take(&comm->engine->lock);
     const uint64_t rtt_us = hki_control_round_trip_us(comm->routes.remote);
     hki_lock_give(&comm->engine->lock);
     config.init_timeout_us = bootstrap_timeout_us(ranks, rtt_us, on_one_machine(comm, a));
-    const hk_status status = hki_comm_grow(comm, ranks, rank ? NULL : &a->id, rank, out, &config);
+    const hk_status status = hki_comm_grow(comm, ranks, has_id ? &a->id : NULL, rank, out, &config);
     if (hk_breaks(status)) return status;
-    if (!rank && status) HKI_LOG(WARN, BOOTSTRAP, 0, "nobody joined: %s", hki_last_error(NULL));
+    if (has_id && status) HKI_LOG(WARN, BOOTSTRAP, rank, "nobody joined: %s", hki_last_error(NULL));
     if (!rank && !status)
         HKI_LOG(WARN, BOOTSTRAP, 0, "continuing with %u ranks, of which %u joined", ranks, added);
+    if (!status) prepare(*out, a->dir);
     return HK_OK;
 }
 
-hk_status hki_comm_admit(hk_comm *comm, const char *dir, uint32_t max_ranks, hk_comm **out)
+hk_status hki_comm_admit(hk_comm *comm, uint32_t max_ranks, hk_comm **out)
 {
-    const uint32_t members = comm->routes.shape.ranks;
-    admit_call a = {.dir = dir};
-    const uint32_t mine = comm->routes.shape.rank ? 0 : write_offers(comm, &a, max_ranks - members);
-    uint32_t offers;
-    hk_status status = hki_comm_collective(comm, HKI_ALL_REDUCE, &mine, &offers, 1, HK_U32, HK_MAX);
+    const uint32_t members = comm->routes.shape.ranks, rank = comm->routes.shape.rank;
+    admit_call a = {.dir = hki_env_path("HOCKET_JOIN_DIR")};
+    if (!comm->has_admitted) prepare(comm, a.dir);
+    if (members >= max_ranks || !a.dir) return HK_OK;
+    if (comm->lists_requests) list_requests(&a, max_ranks - members);
+    /* The lowest rank that has found any answers its requests. */
+    const uint32_t mine = a.n ? (members - rank) * HKI_MAX_MEMBERS + a.n : 0;
+    uint32_t chosen = 0;
+    hk_status status = hki_comm_collective(comm, HKI_ALL_REDUCE, &mine, &chosen, 1, HK_U32, HK_MAX);
+    const uint32_t added = chosen % HKI_MAX_MEMBERS;
+    a.answers = !status && mine && mine == chosen;
     if (status)
         hki_error(NULL, status, "%s", hki_last_error(comm));
-    else if (offers > max_ranks - members)
+    else if (added > max_ranks - members)
         status = hki_error(NULL, HK_INVALID,
-                           "rank %u: hk_comm_admit: max_ranks is less than on rank 0: pass the "
+                           "rank %u: hk_comm_admit: max_ranks is less than on rank %u: pass the "
                            "same on all ranks",
-                           comm->routes.shape.rank);
-    else if (offers)
-        status = grow(comm, &a, members + offers, out);
+                           rank, members - chosen / HKI_MAX_MEMBERS);
+    else if (added)
+        status = grow(comm, &a, members + added, out);
     clean_up(&a);
     return status;
 }

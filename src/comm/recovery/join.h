@@ -10,7 +10,7 @@
 hk_status hki_join_settings(bool *joins);
 /* Waits until hki_comm_admit admits this process. */
 hk_status hki_comm_join(hk_comm **, const hk_config *);
-/* Implements hk_comm_admit for a communicator of fewer than `max_ranks` ranks. */
-hk_status hki_comm_admit(hk_comm *, const char *dir, uint32_t max_ranks, hk_comm **);
+/* Implements hk_comm_admit. */
+hk_status hki_comm_admit(hk_comm *, uint32_t max_ranks, hk_comm **);
 
 #endif

@@ -42,10 +42,8 @@ bool hki_join_dir_check(const char *dir, char error[160])
                       dir, why);
 }
 
-void *hki_join_request_create(const char *dir, hki_join_request *r)
+void *hki_join_request_create(const char *dir, const hki_join_request *r)
 {
-    r->machine = hki_machine_key();
-    hki_random(&r->token, sizeof r->token);
     const char *path = path_of(dir, REQUEST, r, (char[PATH_MAX]){0});
     hk_id *file = hki_record_file_create(path, sizeof *file, NULL);
     if (!file) return NULL;
@@ -116,6 +114,26 @@ uint32_t hki_join_requests_list(const char *dir, hki_join_request *out, uint32_t
     return list.n;
 }
 
+static const char *hosts_path(const char *dir, char path[PATH_MAX])
+{
+    return path_of(dir, "hosts", &(hki_join_request){.machine = hki_machine_key()}, path);
+}
+
+void hki_join_hosts_write(const char *dir, const hki_join_hosts *hosts)
+{
+    const int fd = hki_file_create(hosts_path(dir, (char[PATH_MAX]){0}));
+    if (fd >= 0) hki_file_write(fd, hosts, sizeof *hosts);
+    hki_close(fd);
+}
+
+hki_join_hosts hki_join_hosts_read(const char *dir)
+{
+    hki_join_hosts hosts = {0};
+    hki_file_read(hosts_path(dir, (char[PATH_MAX]){0}), &hosts, sizeof hosts, &(hki_file_facts){0});
+    hosts.n = hki_min(hosts.n, HKI_COUNT(hosts.address));
+    return hosts;
+}
+
 uint64_t hki_join_offer_checksum(const hki_join_offer *offer)
 {
     return hki_hash_bytes(MAGIC, offer, offsetof(hki_join_offer, checksum));
@@ -125,6 +143,20 @@ bool hki_join_offer_is_valid(const hki_join_offer *offer)
 {
     return offer->checksum == hki_join_offer_checksum(offer) && offer->rank &&
            offer->rank < offer->ranks && hki_id_read(&offer->id, &(hki_rendezvous_address){0});
+}
+
+size_t hki_join_message_bytes(uint64_t entries)
+{
+    return offsetof(hki_join_message, entries) + entries * sizeof(hki_join_entry);
+}
+
+bool hki_join_message_is_valid(const hki_join_message *m, size_t bytes)
+{
+    const hki_join_header *h = &m->header;
+    return bytes >= hki_join_message_bytes(0) && m->n <= HKI_COUNT(m->entries) &&
+           bytes == hki_join_message_bytes(m->n) && m->hosts.n <= HKI_COUNT(m->hosts.address) &&
+           h->nodes <= INT_MAX && h->ranks && h->ranks <= INT_MAX &&
+           memchr(h->fingerprint, 0, sizeof h->fingerprint);
 }
 
 int hki_join_offer_write(const char *dir, const hki_join_request *r, hki_join_offer offer)
