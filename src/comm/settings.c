@@ -129,6 +129,8 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
         return HK_INVALID;
     }
     s->is_silence_default = !c.heartbeat_timeout_us && !hki_env("HOCKET_HEARTBEAT_TIMEOUT");
+    if (s->is_silence_default && hki_env_path("HOCKET_JOIN_DIR"))
+        s->silence_us = HKI_RECOVERY_HEARTBEAT_US;
     if (s->silence_us == HKI_NO_LIMIT_US) s->silence_us = 0;
     s->copies = (hki_copy_mode)copies;
     s->executor = (hki_executor)executor;

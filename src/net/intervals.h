@@ -8,7 +8,8 @@
 #define HKI_WAIT_REPEAT_US 200000      /* after which a check tells other hosts again of a wait */
 #define HKI_WAIT_VALID_US 250000 /* for which a rank that has told of a wait counts as waiting */
 #define HKI_HEARTBEAT_US 250000  /* between two heartbeats to an awaited rank */
-#define HKI_REPORT_US 800000     /* for a failure report to reach other hosts in a teardown */
+#define HKI_RECOVERY_HEARTBEAT_US 10000000 /* the heartbeat timeout of a job that can recover */
+#define HKI_REPORT_US 800000 /* for a failure report to reach other hosts in a teardown */
 /* Nobody has waited for a process for so long: the next wait and its question begin anew. */
 #define HKI_REST_US 1000000
 /* Between a broken link and blaming its rank: the cause may be on its way from another. */

@@ -115,3 +115,14 @@ def test_a_silent_host_is_excluded_and_comes_back(build):
         spot.await_hosts(0, 1, 2)
         assert spot.finish() == {0: 0, 1: 0, 2: 0}
         assert len(spot.models) == 1 and "NoQuorum" in spot.launchers[0].output
+
+
+@pytest.mark.timed
+@isolated
+def test_a_silent_site_with_the_lowest_ranks_is_excluded_within_30_s(build):
+    hosts(7)
+    with SpotJob(build) as spot:
+        spot.begin(7)
+        for host in range(3):
+            testbed.cut(host)
+        job.wait_until(lambda: len(spot.members()) == 4, timeout_s=30, interval_s=0.1)

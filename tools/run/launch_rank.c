@@ -2,8 +2,8 @@
  * What happens between fork and exec to make a process rank i of the job. */
 #include "launch.h"
 
-#include "comm/recovery/members.h"
 #include "common/output.h"
+#include "net/intervals.h"
 
 #include <errno.h>
 #include <fcntl.h>

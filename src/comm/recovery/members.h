@@ -23,7 +23,6 @@
 #include "base/base.h"
 
 #define HKI_MAX_MEMBERS 4096
-#define HKI_RECOVERY_HEARTBEAT_US 10000000 /* the heartbeat timeout of a job that can recover */
 
 typedef struct hki_id_set {
     uint64_t bits[HKI_MAX_MEMBERS / 64];

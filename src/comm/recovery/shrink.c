@@ -14,7 +14,8 @@
 #include "comm/lifecycle.h"
 #include "diag/log.h"
 
-#define POLL_US 50000                  /* between two checks for hk_comm_abort */
+#define POLL_US 50000 /* between two checks for hk_comm_abort */
+#define SILENT_US 1000000
 #define GOODBYE_US (2 * HKI_REPORT_US) /* for a rank to report its failure, and then to dial */
 
 typedef struct shrink_call {
@@ -97,12 +98,28 @@ static void warn_waiting(shrink_call *s, uint32_t rank)
                      (double)s->m->settings.stall_us / 1e6, who);
 }
 
+/* If the coordinator is silent, its whole site may be. Asking all its successors now lets their
+ * heartbeat timeouts run together. */
+static void monitor_successors(const shrink_call *s, uint32_t coordinator)
+{
+    const hki_membership *m = s->m;
+    const uint64_t now_us = hki_now_us();
+    uint64_t since_us = 0;
+    hki_lock_take(&m->engine->lock);
+    const hki_presence state = hki_peer_state(&s->old->routes, coordinator, now_us, &since_us);
+    const bool is_silent = state == HKI_UNREACHABLE && now_us > since_us + SILENT_US;
+    for (uint32_t r = coordinator + 1; is_silent && r < m->n; r++)
+        if (is_trusted_peer(m, r)) hki_peer_gone(&s->old->routes, r, now_us);
+    hki_lock_give(&m->engine->lock);
+}
+
 /* Completes the messages with a rank. Returns false if it was excluded or the call has ended. */
 static bool await(shrink_call *s, uint32_t rank)
 {
     while (!s->status && is_trusted_peer(s->m, rank)) {
         const hk_status status = hki_pair_wait(s->m, rank, hki_now_us() + POLL_US);
         if (!status) return true;
+        if (rank < s->m->self) monitor_successors(s, rank);
         if (status != HK_WAIT_EXPIRED && hki_pair_failed_here(s->m, rank)) {
             s->status = HK_SYSTEM;
             hki_reject(s->error, sizeof s->error,
