@@ -124,7 +124,8 @@ def transfer(value, own):
 def assert_equal(got, expected):
     """A second round trip makes the pickles share the same strings."""
     pickles = (serialize(pickle.loads(pickle.dumps(value))) for value in (got, expected))
-    assert type(got) is type(expected) and len(set(map(len, pickles))) == 1
+    sizes = {tuple(map(len, data.buffers(is_written=False))) for data in pickles}
+    assert type(got) is type(expected) and len(sizes) == 1
     assert re.sub(r"0x\w+", "", repr(got)) == re.sub(r"0x\w+", "", repr(expected))
 
 
@@ -209,11 +210,9 @@ def test_no_other_code_runs(name, tmp_path):
     ],
 )
 def test_other_opcodes_import_call_and_change_nothing(text, tmp_path):
-    data = bytes(serialize(None))
-    archive = data[: int.from_bytes(data[-8:], "little")]
-    data = archive + text.replace("PATH", str(tmp_path / "made")).encode() + data[-8:]
+    pickled = memoryview(text.replace("PATH", str(tmp_path / "made")).encode())
     with pytest.raises(hocket.Invalid, match="another rank"):
-        deserialize(memoryview(data), allow_list(OWN, Replica([])))
+        deserialize(serialize(None)._replace(pickled=pickled), allow_list(OWN, Replica([])))
     assert "this" not in sys.modules and not (tmp_path / "made").exists() and Schedule.cosine
 
 

@@ -10,18 +10,25 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor, UntypedStorage, nn
 from torch.nn.parallel import DistributedDataParallel
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from ..._weak import WeakTable
+from ..diagnosis._checksums import is_plain
 from ..diagnosis._divergence import trains
 from ..training._local_sgd import LocalSGD
 from . import _ddp_reset, _random_state
 from ._snapshot import Snapshot, assign
 
 _STATE_METHODS = ("state_dict", "get_extra_state", "_save_to_state_dict")
+_LOAD_METHODS = ("load_state_dict", "_load_from_state_dict", "set_extra_state")
+_LOAD_ATTRIBUTES = (
+    *_LOAD_METHODS,
+    *("_load_state_dict_pre_hooks", "_optimizer_load_state_dict_pre_hooks"),
+    *("_load_state_dict_post_hooks", "_optimizer_load_state_dict_post_hooks"),
+)
 _unsynchronized = WeakTable()  # last trained under no_sync
 
 
@@ -46,6 +53,14 @@ def _has_own_state_dict(value: Any) -> bool:
         return getattr(type(value), "state_dict", None) is not Optimizer.state_dict
     classes = {type(module) for module in value.modules()}
     return any(getattr(c, m) is not getattr(nn.Module, m) for c in classes for m in _STATE_METHODS)
+
+
+def _has_own_loading(owners: Sequence[Any]) -> bool:
+    """Returns whether load_state_dict() of these modules and optimizers runs foreign code."""
+    methods = (getattr(c, m, None) for c in set(map(type, owners)) for m in _LOAD_METHODS)
+    if any(m and not m.__module__.startswith(("torch.", "hocket.")) for m in methods):
+        return True
+    return any(vars(owner).get(name) for owner in owners for name in _LOAD_ATTRIBUTES)
 
 
 def _note_forward(model: Any, _inputs: object) -> None:
@@ -88,6 +103,33 @@ class Replica:
 
     def optimized(self) -> list[Tensor]:
         return [p for o in self.optimizers for group in o.param_groups for p in group["params"]]
+
+    def storages_by_role(self, with_gradients: bool) -> dict[str, UntypedStorage]:
+        """Returns the CPU storages that loading a state replaces entirely, and a rollback restores.
+
+        A role means the same tensor, with the same layout, on all ranks. There are none if the
+        program takes part in loading, as it may reset a tensor before it reads the new value.
+        """
+        modules, parameters = self.modules(), list(enumerate(self.parameters()))
+        if _has_own_loading([*modules, *self.optimizers]):
+            return {}
+        tensors = {f"parameter {i}": p for i, p in parameters}
+        for i, module in enumerate(modules):
+            tensors.update({f"buffer {i} {name}": b for name, b in module._buffers.items()})
+        tensors.update({f"gradient {i}": p.grad for i, p in parameters})
+        for k, state in enumerate(vars(o).get("state", {}) for o in self.optimizers):
+            for i, p in parameters:
+                if isinstance(entry := state.get(p), dict):
+                    tensors.update({f"state {k} {i} {name}": v for name, v in entry.items()})
+        found, seen = {}, set()
+        for role, t in tensors.items():
+            if isinstance(t, Tensor) and is_plain(t) and t.is_cpu and t.grad_fn is None:
+                storage = t.untyped_storage()
+                is_wanted = with_gradients or not role.startswith("gradient")
+                if is_wanted and storage._cdata not in seen and storage.nbytes() == t.nbytes:
+                    found[f"{role} {t.dtype} {tuple(t.shape)} {t.stride()}"] = storage
+                seen.add(storage._cdata)
+        return found
 
     # ---- When a snapshot is possible
 
@@ -139,6 +181,7 @@ class Replica:
         for optimizer in self.optimizers:
             snapshot.add(vars(optimizer).get("state"), with_objects=True)
             snapshot.add(vars(optimizer))
+        snapshot.flush()
         self._states = [snapshot.deep_copy_of(o.state_dict()) for o in self._with_state_dict]
         self._random = _random_state.save()
         self._is_updated = False
@@ -160,7 +203,8 @@ class Replica:
         for p in module._parameters.values():
             if p is not None and p.is_leaf:
                 self._flags.append((p, "requires_grad", p.requires_grad))
-                self._gradients[p] = None if p.grad is None else snapshot.copy_of(p.grad)
+                grad = p.grad
+                self._gradients[p] = None if grad is None else snapshot.copy_of_gradient(grad)
 
     def roll_back(self) -> None:
         """Call it when no operation is in flight."""

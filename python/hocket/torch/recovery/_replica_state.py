@@ -61,7 +61,7 @@ class ReplicaState:
         return {k: v for k, v in _scalars(owner).items() if k not in initial or initial[k] != v}
 
     def save(self) -> dict[str, Any]:
-        """torch.save stores a tensor once, however often it appears."""
+        """A transfer sends a tensor once, however often it appears."""
         replica, parameters = self._replica, self._replica.parameters()
         index = {p: i for i, p in enumerate(parameters)}
         return {
@@ -75,6 +75,7 @@ class ReplicaState:
 
     @torch.no_grad()  # type: ignore[untyped-decorator]
     def load(self, state: dict[str, Any], with_gradients: bool = True) -> None:
+        """Takes the gradients out of ``state``: a snapshot must copy one that has an alias."""
         replica, parameters = self._replica, self._replica.parameters()
         for module, (training, buffers) in zip(replica.modules(), state["modules"]):
             module.training = training
@@ -90,10 +91,11 @@ class ReplicaState:
             initial, changed = self._initial.get(id(owner), {}), self._changed(owner)
             vars(owner).update({k: v for k, v in initial.items() if k in changed}, **scalars)
             _load_tensors(vars(owner), tensors)
-        for p, (requires_grad, gradient) in zip(parameters, state["parameters"]):
+        for p, (requires_grad, gradient) in zip(parameters, state.pop("parameters")):
             p.requires_grad_(requires_grad)
             if with_gradients:
-                p.grad = assign(p.grad, None if gradient is None else gradient.to(p.device))
+                moved = None if gradient is None else gradient.detach().to(p.device)
+                p.grad = moved if p.grad is None else assign(p.grad, moved)
         self.generators.load(state["random"])
 
     def replicated(self, with_others: bool = True) -> Iterator[tuple[str, Any]]:

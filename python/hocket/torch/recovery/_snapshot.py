@@ -3,17 +3,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import copy
 from collections import defaultdict, deque
 from collections.abc import Iterator
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor, UntypedStorage, nn
+from torch.utils.weak import TensorWeakRef
 
 from ..diagnosis._checksums import is_plain
 
 _SEQUENCES = (list, tuple, deque)
+_ATOMS = frozenset((bool, float, int, str, type(None)))
+_MIN_LAZY_BYTES = 64 << 10  # a smaller tensor is copied as fast
+_HAS_LAZY_CLONE = all(hasattr(Tensor, name) for name in ("_lazy_clone", "_use_count")) and all(
+    hasattr(torch._C, name) for name in ("_data_address", "_is_cow_tensor", "_storage_Use_Count")
+)
 
 
 def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
@@ -25,6 +32,14 @@ def leaves(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
         yield path, value
 
 
+def read_address(storage: UntypedStorage) -> int:
+    """Unlike data_ptr(), it leaves copy-on-write memory shared."""
+    if not _HAS_LAZY_CLONE:
+        return int(storage.data_ptr())
+    view = torch.empty(0, dtype=torch.uint8, device=storage.device).set_(storage)
+    return int(torch._C._data_address(view))
+
+
 def assign(current: Any, value: Tensor | None) -> Tensor | None:
     """Returns ``current`` with the contents of ``value``, or a copy if those do not fit."""
     if value is None:
@@ -33,6 +48,8 @@ def assign(current: Any, value: Tensor | None) -> Tensor | None:
         return value.detach().clone()
     if not _fits(current, value):
         return value.detach().to(current.device, copy=True)
+    if _is_lazy_copy(current) and _view_of(current) == _view_of(value):
+        return current
     with torch.inference_mode(current.is_inference()):
         current.detach().copy_(value)
     return current
@@ -45,10 +62,32 @@ def _fits(target: Tensor, value: Tensor) -> bool:
     return (target.shape, target.dtype) == (value.shape, value.dtype) and not is_expanded
 
 
+def _is_lazy_copy(tensor: Tensor) -> bool:
+    """Returns whether nothing has written to it since a copy-on-write clone."""
+    return _HAS_LAZY_CLONE and bool(torch._C._is_cow_tensor(tensor))
+
+
+def _view_of(tensor: Tensor) -> tuple[Any, ...]:
+    address = read_address(tensor.untyped_storage())
+    return address, tensor.storage_offset(), tensor.stride(), tensor.is_conj(), tensor.is_neg()
+
+
+def _is_private(gradient: Tensor) -> bool:
+    """Returns whether no view, NumPy array or pending operation can reach its memory.
+
+    Its references are its parameter and its Python object, and the storage has two likewise.
+    """
+    storage = gradient.untyped_storage()
+    references = gradient._use_count(), torch._C._storage_Use_Count(storage._cdata)
+    is_whole = storage.resizable() and storage.nbytes() == gradient.nbytes
+    return bool(is_whole and max(references) <= 2)
+
+
 class Snapshot:
     """Allocates nothing for a tensor whose shape and type the ``previous`` snapshot had.
 
-    That one is invalid afterwards. Use it under no_grad, and call end() after the last addition.
+    That one is invalid afterwards. Use it under no_grad, call flush() before any code that may
+    change an added tensor, and end() after the last addition.
     """
 
     def __init__(self, previous: Snapshot | None = None) -> None:
@@ -56,29 +95,69 @@ class Snapshot:
         self._tensors: list[tuple[Tensor, int, Tensor]] = []  # with its address and its copy
         self._copies: dict[Any, tuple[Tensor, Tensor]] = {}  # by memory: the original, the copy
         self._buffers: list[Tensor] = []
+        self._pending: list[tuple[Tensor, Tensor]] = []  # a buffer, and what to copy to it
+        self._gradients: dict[int, TensorWeakRef] = {}
+        self._old_gradients = previous._gradients if previous else None
         self._seen: set[int] = set()
         self._free: dict[Any, list[Tensor]] = defaultdict(list)
         for buffer in previous._buffers if previous else ():
             self._free[buffer.shape, buffer.dtype, buffer.device].append(buffer)
 
+    def flush(self) -> None:
+        """Copies in one go, since each copy evicts the interpreter from the cache.
+
+        What the optimizer has written last comes first, as it may still be cached.
+        """
+        while self._pending:
+            buffer, tensor = self._pending.pop()
+            buffer.copy_(tensor)
+
     def end(self) -> None:
+        self.flush()
         self._free.clear()
         self._copies.clear()
 
-    def copy_of(self, tensor: Tensor) -> Tensor:
+    def _copy_of(self, tensor: Tensor) -> tuple[int, Tensor]:
+        """Returns its address, or 0 if it has none, and its copy."""
         if not is_plain(tensor):
-            return tensor.detach().clone()
-        kind = tensor.shape, tensor.dtype, tensor.device
-        memory = tensor.data_ptr(), tensor.stride(), kind
-        if memory not in self._copies:
-            free = self._free[kind]
-            self._buffers.append(free.pop().copy_(tensor) if free else _new_buffer(tensor))
-            self._copies[memory] = tensor, self._buffers[-1]
-        return self._copies[memory][1]
+            return 0, tensor.detach().clone()
+        address, kind = tensor.data_ptr(), (tensor.shape, tensor.dtype, tensor.device)
+        memory = address, tensor.stride(), kind
+        if known := self._copies.get(memory):
+            return address, known[1]
+        if free := self._free[kind]:
+            buffer = free.pop()
+            self._pending.append((buffer, tensor))
+        else:
+            buffer = _new_buffer(tensor)
+        self._buffers.append(buffer)
+        self._copies[memory] = tensor, buffer
+        return address, buffer
+
+    def copy_of_gradient(self, gradient: Tensor) -> Tensor:
+        """Shares its memory until either is written to, since zero_grad() only drops it.
+
+        A gradient that has survived a step is likely to be overwritten, and is copied at once.
+        """
+        if _HAS_LAZY_CLONE and is_plain(gradient) and gradient.is_cpu:
+            if gradient.nbytes >= _MIN_LAZY_BYTES:
+                self._gradients[id(gradient)] = TensorWeakRef(gradient)
+                if self._is_transient(gradient) and _is_private(gradient):
+                    with contextlib.suppress(RuntimeError):  # as for shared or pinned memory
+                        return torch._lazy_clone(gradient)
+        return self._copy_of(gradient)[1]
+
+    def _is_transient(self, gradient: Tensor) -> bool:
+        if self._old_gradients is None:
+            return False
+        old = self._old_gradients.get(id(gradient))
+        return old is None or old() is not gradient or _is_lazy_copy(gradient)
 
     def deep_copy_of(self, value: Any) -> Any:
         tensors = (leaf for _, leaf in leaves(value) if isinstance(leaf, Tensor))
-        return copy.deepcopy(value, {id(t): self.copy_of(t) for t in tensors})
+        copies = {id(t): self._copy_of(t)[1] for t in tensors}
+        self.flush()
+        return copy.deepcopy(value, copies)
 
     def add_container(self, container: Any) -> None:
         """Adds which objects a dictionary, list, set or deque refers to."""
@@ -87,13 +166,12 @@ class Snapshot:
 
     def add(self, value: Any, with_objects: bool = False) -> None:
         """Adds a tensor, or containers with all their tensors; ``with_objects`` also attributes."""
-        if id(value) in self._seen:
+        if type(value) in _ATOMS or id(value) in self._seen:
             return
         if isinstance(value, Tensor):
             self._seen.add(id(value))
             if value.grad_fn is None and not nn.parameter.is_lazy(value):
-                address = value.data_ptr() if is_plain(value) else 0
-                self._tensors.append((value, address, self.copy_of(value)))
+                self._tensors.append((value, *self._copy_of(value)))
         elif isinstance(value, (dict, set, *_SEQUENCES)):
             self._seen.add(id(value))
             if not isinstance(value, tuple):

@@ -36,6 +36,7 @@ _UNSAFE_MODULES = frozenset(
     "_io _pickle importlib io os pathlib pickle posix runpy shutil subprocess sys".split()
 )
 _UNSAFE_FUNCTIONS = (eval, exec, compile, __import__, setattr, vars, torch.load)
+_BUILT_IN = frozenset((bool, dict, float, int, list, str, tuple, type(None)))  # quick to rule out
 _HOOKS = "__call__ __deepcopy__ __del__ __getattr__ __reduce__ __reduce_ex__ __setstate__".split()
 
 
@@ -51,7 +52,7 @@ class Pickler(pickle.Pickler):
         self.dump(value)
 
     def persistent_id(self, value: Any) -> int | None:
-        if not (isinstance(value, torch.Tensor) or torch.is_storage(value)):
+        if type(value) in _BUILT_IN or not (torch.is_tensor(value) or torch.is_storage(value)):
             return None
         if id(value) not in self._index:
             self._index[id(value)] = len(self.tensors)
@@ -126,8 +127,9 @@ class AllowList:
         trusted += [*filter(inspect.isroutine, standard), *_classes_beside(optimizers), bytearray]
         trusted += [numpy.dtype] if (numpy := sys.modules.get("numpy")) else []  # for subclasses
         own = Pickler(state)
-        attributes = Pickler([vars(tensor) for tensor in own.tensors if torch.is_tensor(tensor)])
-        for value in (*standard, *own.objects, *own.tensors, *attributes.objects):
+        attributes = Pickler([vars(t) for t in own.tensors if torch.is_tensor(t) and vars(t)])
+        one_of_each_type = {type(tensor): tensor for tensor in own.tensors}.values()
+        for value in (*standard, *own.objects, *one_of_each_type, *attributes.objects):
             self._add(value)
         for value in trusted:
             self._add_callable(value)
@@ -208,6 +210,12 @@ class Unpickler(pickle._Unpickler):
             id(type): _type_of,
             id(operator.getitem): _subscript,
         }
+
+    def load(self) -> Any:
+        try:
+            return super().load()
+        finally:
+            self.substitutes.clear()  # its cycle would keep the tensors until a collection
 
     def persistent_load(self, index: Any) -> Any:
         return self._tensors[index]
