@@ -64,8 +64,9 @@ class Pickler(pickle.Pickler):
         return NotImplemented
 
 
-def _standard_values() -> list[Any]:
-    """Returns examples of the types that a state may gain at any time."""
+@functools.cache  # pickle searches all modules for some of them
+def _standard_objects(numpy: Any, numpy_random: Any) -> list[Any]:
+    """Returns what the pickles of the types that a state may gain at any time refer to."""
     values = [
         *(argparse.Namespace(), types.SimpleNamespace(), pathlib.Path(), pathlib.PurePath()),
         *(collections.Counter(), collections.OrderedDict(), collections.deque(), array.array("b")),
@@ -76,11 +77,11 @@ def _standard_values() -> list[Any]:
         *(torch.Size(), torch.device("cpu"), torch.strided),
         *(v for v in vars(torch).values() if type(v) in (torch.dtype, torch.qscheme)),
     ]
-    if numpy := sys.modules.get("numpy"):
+    if numpy:
         values += [numpy.zeros(1), numpy.float64(), *map(numpy.dtype, "?bhilqBHILQefdFDSU")]
-    if module := sys.modules.get("numpy.random"):
-        values += [module.RandomState(0), module.default_rng(0)]
-    return values
+    if numpy_random:
+        values += [numpy_random.RandomState(0), numpy_random.default_rng(0)]
+    return Pickler(values).objects
 
 
 def _package(value: Any) -> str:
@@ -121,7 +122,7 @@ class AllowList:
         self.classes: dict[int, type] = {}  # whose instances it may create and fill
         self.callables: dict[int, Any] = {}
         self.methods: set[tuple[int, str]] = set()
-        standard = Pickler(_standard_values()).objects
+        standard = _standard_objects(sys.modules.get("numpy"), sys.modules.get("numpy.random"))
         listed: list[Any] = getattr(torch.serialization, "get_safe_globals", list)()
         trusted = [entry[0] if isinstance(entry, tuple) else entry for entry in listed]
         trusted += [*filter(inspect.isroutine, standard), *_classes_beside(optimizers), bytearray]
