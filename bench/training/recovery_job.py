@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """One rank of bench/training/recovery.
 
-Usage: recovery_job.py tolerant|restart|overhead|checks FOLDER
+Usage: recovery_job.py tolerant|restart|overhead|checks|transfer|spot|spot-restart FOLDER
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
+import mmap
 import os
+import re
 import sys
 import time
 from pathlib import Path
@@ -22,7 +24,9 @@ from torch.nn.functional import cross_entropy, mse_loss
 import hocket.torch
 from hocket.bench._train import KINDS
 from hocket.torch.diagnosis._divergence import _Check
+from hocket.torch.extension import _build
 from hocket.torch.recovery._comparison import Comparison
+from hocket.torch.recovery._default_group import default_backend
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from common import interleave
@@ -30,6 +34,9 @@ from common import interleave
 FOREVER = 10**9
 OVERHEAD_ROUNDS, OVERHEAD_STEPS, OVERHEAD_ROWS = 11, 10, 8
 CHECK_STEPS = 161  # two rotations
+TRANSFER_ROUNDS = 7
+TRANSFER_LAYERS = (24, 1024), (504, 16)  # their number and width
+SPOT_ROWS, CHECKPOINT_STEPS = 24, 5
 
 
 class Trainer:
@@ -69,7 +76,8 @@ class Trainer:
             time.sleep(0.05)
 
 
-def tolerant(trainer: Trainer) -> None:
+def tolerant(folder: Path) -> None:
+    trainer = Trainer(folder)
     training = hocket.torch.FaultTolerant(*trainer.objects)
     for _ in training.steps(FOREVER):
         with training:
@@ -77,18 +85,116 @@ def tolerant(trainer: Trainer) -> None:
             trainer.report_and_await_turn()
 
 
-def restart(trainer: Trainer) -> None:
+def save(objects: Any, folder: Path, step: int = 0) -> None:
+    if dist.get_rank() == 0:
+        torch.save((step, [o.state_dict() for o in objects]), folder / "draft")
+        (folder / "draft").replace(folder / "checkpoint")
+
+
+def load(objects: Any, folder: Path) -> int:
+    """Returns the step of the checkpoint, or 0."""
+    if not (folder / "checkpoint").exists():
+        return 0
+    step, states = torch.load(folder / "checkpoint")
+    for target, state in zip(objects, states):
+        target.load_state_dict(state)
+    return int(step)
+
+
+def restart(folder: Path) -> None:
     """Saves after every step, so that a restart repeats no more work than a recovery."""
-    checkpoint, draft = trainer.folder / "checkpoint", trainer.folder / "draft"
-    if checkpoint.exists():
-        for target, state in zip(trainer.objects, torch.load(checkpoint)):
-            target.load_state_dict(state)
+    trainer = Trainer(folder)
+    load(trainer.objects, folder)
     for _ in range(FOREVER):
         trainer.plain_step()
         trainer.report_and_await_turn()
-        if dist.get_rank() == 0:
-            torch.save([o.state_dict() for o in trainer.objects], draft)
-            draft.replace(checkpoint)
+        save(trainer.objects, folder)
+
+
+def spot(folder: Path, is_tolerant: bool = True) -> None:
+    """Prints the time, the number of ranks, and the samples that the model has learned from."""
+    make, shape = KINDS["ddp-transformer"]
+    torch.manual_seed(0)
+    model = nn.parallel.DistributedDataParallel(make())
+    optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
+    x, y = torch.randn(2, SPOT_ROWS, *shape)
+    objects = model, optimizer
+    training = hocket.torch.FaultTolerant(*objects) if is_tolerant else None
+    for step in training.steps(FOREVER) if training else range(load(objects, folder), FOREVER):
+        with training or contextlib.nullcontext():
+            share = slice(dist.get_rank(), None, dist.get_world_size())  # equal for 1 to 3 ranks
+            optimizer.zero_grad()
+            mse_loss(model(x[share]), y[share]).backward()
+            optimizer.step()
+            if not training and (step + 1) % CHECKPOINT_STEPS == 0:
+                save(objects, folder, step + 1)
+            samples = (step + 1) * SPOT_ROWS
+            print("trained", time.monotonic(), dist.get_world_size(), samples, flush=True)
+
+
+def status_bytes(name: str) -> int:
+    found = re.findall(rf"{name}:\s*(\d+)", Path("/proc/self/status").read_text())
+    return int(found[0]) << 10
+
+
+def seconds_and_extra_bytes(comm: hocket.Comm, function: Any, *arguments: Any) -> list[float]:
+    """Returns the maxima of the ranks. Extra memory is the peak above both start and end."""
+    Path("/proc/self/clear_refs").write_text("5")
+    before = status_bytes("VmRSS")
+    comm.barrier()
+    begin = time.perf_counter()
+    function(*arguments)
+    comm.barrier()
+    seconds = time.perf_counter() - begin
+    extra = status_bytes("VmHWM") - max(before, status_bytes("VmRSS"))
+    found = comm.all_reduce(torch.tensor([seconds, extra]), "max")
+    return list(found.tolist())
+
+
+def transfer_times(layers: int, width: int, is_new: bool) -> tuple[str, Any]:
+    """Rank 1 receives the state, loads it and takes a snapshot.
+
+    A new rank has no gradients and moments yet. So its broadcast goes to new memory too.
+    """
+    blocks = ([nn.Linear(width, width) for _ in range(12)] for _ in range(layers // 12))
+    net = nn.Sequential(*(nn.Sequential(*block) for block in blocks))
+    model = nn.parallel.DistributedDataParallel(net)
+    optimizer = torch.optim.AdamW(model.parameters(), lr=1e-4)
+    training = hocket.torch.FaultTolerant(model, optimizer)
+    comm = hocket.Comm(default_backend()._handle)
+    state_bytes = 4 * sum(p.nbytes for p in model.parameters())
+    data, is_receiver = bytearray(b"1") * state_bytes, comm.rank == 1
+    steps = training.steps(TRANSFER_ROUNDS + 1)
+
+    def measure(variant: str) -> list[float]:
+        if variant == "broadcast":
+            is_fresh = is_new and is_receiver
+            buffer = mmap.mmap(-1, state_bytes, mmap.MAP_PRIVATE) if is_fresh else data
+            return seconds_and_extra_bytes(comm, comm.broadcast, buffer, 0)
+        next(steps)
+        with training:
+            optimizer.zero_grad()
+            model(torch.ones(1, width)).sum().backward()
+            optimizer.step()
+        if is_new and is_receiver:
+            optimizer.zero_grad()
+            optimizer.state.clear()
+            training._replica.snapshot()
+            _build.loaded().release_cached_memory()
+        training._is_past_snapshot = False
+        return seconds_and_extra_bytes(comm, training._transfer, 0, is_receiver)
+
+    measure("transfer")
+    times = interleave(["broadcast", "transfer"], TRANSFER_ROUNDS, measure)
+    next(steps, None)
+    size = f"{state_bytes / 1e6:.0f} MB in {10 * layers} tensors"
+    return f"{size}, {'new' if is_new else 'lagging'} rank", times
+
+
+def transfer(folder: Path) -> None:
+    times = dict(transfer_times(*s, is_new) for s in TRANSFER_LAYERS for is_new in (False, True))
+    if dist.get_rank() == 0:
+        (folder / "transfer.json").write_text(json.dumps(times))
 
 
 def step_times(kind: str, optimizer_class: Any) -> dict[str, list[float]]:
@@ -112,17 +218,17 @@ def step_times(kind: str, optimizer_class: Any) -> dict[str, list[float]]:
     return interleave(["plain", "tolerant"], OVERHEAD_ROUNDS, mean_step_ms)
 
 
-def overhead(trainer: Trainer) -> None:
+def overhead(folder: Path) -> None:
     times = {
         f"{kind}, {optimizer.__name__}": step_times(kind, optimizer)
         for kind in ("ddp-transformer", "ddp-mlp")
         for optimizer in (torch.optim.SGD, torch.optim.AdamW)
     }
     if dist.get_rank() == 0:
-        (trainer.folder / "overhead.json").write_text(json.dumps(times))
+        (folder / "overhead.json").write_text(json.dumps(times))
 
 
-def checks(trainer: Trainer) -> None:
+def checks(folder: Path) -> None:
     """Times the comparison of replicas directly, since it is below the noise of a step."""
     seconds: list[float] = []
 
@@ -157,11 +263,15 @@ def checks(trainer: Trainer) -> None:
         step, check = (1000 * s / CHECK_STEPS for s in (time.perf_counter() - begin, sum(seconds)))
         rows.append([name, step, check, 100 * check / step])
     if dist.get_rank() == 0:
-        (trainer.folder / "checks.json").write_text(json.dumps(rows))
+        (folder / "checks.json").write_text(json.dumps(rows))
 
 
 if __name__ == "__main__":
-    dist.init_process_group("hocket")
-    modes = {"tolerant": tolerant, "restart": restart, "overhead": overhead, "checks": checks}
-    modes[sys.argv[1]](Trainer(Path(sys.argv[2])))
+    mode, where = sys.argv[1], Path(sys.argv[2])
+    dist.init_process_group("gloo" if mode == "spot-restart" else "hocket")
+    modes = {f.__name__: f for f in (tolerant, restart, overhead, checks, transfer)}
+    if mode in modes:
+        modes[mode](where)
+    else:
+        spot(where, is_tolerant=mode == "spot")
     dist.destroy_process_group()
