@@ -36,6 +36,7 @@ _UNSAFE_MODULES = frozenset(
     "_io _pickle importlib io os pathlib pickle posix runpy shutil subprocess sys".split()
 )
 _UNSAFE_FUNCTIONS = (eval, exec, compile, __import__, setattr, vars, torch.load)
+_BUILT_IN = frozenset((bool, dict, float, int, list, str, tuple, type(None)))  # quick to rule out
 _HOOKS = "__call__ __deepcopy__ __del__ __getattr__ __reduce__ __reduce_ex__ __setstate__".split()
 
 
@@ -51,7 +52,7 @@ class Pickler(pickle.Pickler):
         self.dump(value)
 
     def persistent_id(self, value: Any) -> int | None:
-        if not (isinstance(value, torch.Tensor) or torch.is_storage(value)):
+        if type(value) in _BUILT_IN or not (torch.is_tensor(value) or torch.is_storage(value)):
             return None
         if id(value) not in self._index:
             self._index[id(value)] = len(self.tensors)
@@ -63,8 +64,9 @@ class Pickler(pickle.Pickler):
         return NotImplemented
 
 
-def _standard_values() -> list[Any]:
-    """Returns examples of the types that a state may gain at any time."""
+@functools.cache  # pickle searches all modules for some of them
+def _standard_objects(numpy: Any, numpy_random: Any) -> list[Any]:
+    """Returns what the pickles of the types that a state may gain at any time refer to."""
     values = [
         *(argparse.Namespace(), types.SimpleNamespace(), pathlib.Path(), pathlib.PurePath()),
         *(collections.Counter(), collections.OrderedDict(), collections.deque(), array.array("b")),
@@ -75,11 +77,11 @@ def _standard_values() -> list[Any]:
         *(torch.Size(), torch.device("cpu"), torch.strided),
         *(v for v in vars(torch).values() if type(v) in (torch.dtype, torch.qscheme)),
     ]
-    if numpy := sys.modules.get("numpy"):
+    if numpy:
         values += [numpy.zeros(1), numpy.float64(), *map(numpy.dtype, "?bhilqBHILQefdFDSU")]
-    if module := sys.modules.get("numpy.random"):
-        values += [module.RandomState(0), module.default_rng(0)]
-    return values
+    if numpy_random:
+        values += [numpy_random.RandomState(0), numpy_random.default_rng(0)]
+    return Pickler(values).objects
 
 
 def _package(value: Any) -> str:
@@ -120,14 +122,15 @@ class AllowList:
         self.classes: dict[int, type] = {}  # whose instances it may create and fill
         self.callables: dict[int, Any] = {}
         self.methods: set[tuple[int, str]] = set()
-        standard = Pickler(_standard_values()).objects
+        standard = _standard_objects(sys.modules.get("numpy"), sys.modules.get("numpy.random"))
         listed: list[Any] = getattr(torch.serialization, "get_safe_globals", list)()
         trusted = [entry[0] if isinstance(entry, tuple) else entry for entry in listed]
         trusted += [*filter(inspect.isroutine, standard), *_classes_beside(optimizers), bytearray]
         trusted += [numpy.dtype] if (numpy := sys.modules.get("numpy")) else []  # for subclasses
         own = Pickler(state)
-        attributes = Pickler([vars(tensor) for tensor in own.tensors if torch.is_tensor(tensor)])
-        for value in (*standard, *own.objects, *own.tensors, *attributes.objects):
+        attributes = Pickler([vars(t) for t in own.tensors if torch.is_tensor(t) and vars(t)])
+        one_of_each_type = {type(tensor): tensor for tensor in own.tensors}.values()
+        for value in (*standard, *own.objects, *one_of_each_type, *attributes.objects):
             self._add(value)
         for value in trusted:
             self._add_callable(value)
@@ -208,6 +211,12 @@ class Unpickler(pickle._Unpickler):
             id(type): _type_of,
             id(operator.getitem): _subscript,
         }
+
+    def load(self) -> Any:
+        try:
+            return super().load()
+        finally:
+            self.substitutes.clear()  # its cycle would keep the tensors until a collection
 
     def persistent_load(self, index: Any) -> Any:
         return self._tensors[index]
