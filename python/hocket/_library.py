@@ -137,6 +137,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_setting_choice": (c_char_p, [c_char_p, c_char_p]),
     "hk_tool_wire_name": (c_char_p, [c_char_p]),
     "hk_tool_available_bytes": (c_uint64, []),
+    "hk_tool_copy_streaming": (None, [_P, _P, c_size_t]),
     "hk_tool_routes_read": (None, [_P, _P]),
     "hk_tool_release_memory": (_I, [_P, _P, c_size_t, c_uint64]),
     "hk_tool_request_holds_back": (None, [_P]),

@@ -3,6 +3,7 @@
 #include "comm/comm.h"
 
 #include "os/os.h"
+#include "kern/kern.h"
 
 #include <hocket/unstable/ordering.h>
 
@@ -47,4 +48,9 @@ HK_API void hk_tool_request_holds_back(hk_request *request)
     hki_lock_take(&e->lock);
     request->holds_back = true;
     hki_lock_give(&e->lock);
+}
+
+HK_API void hk_tool_copy_streaming(void *to, const void *from, size_t bytes)
+{
+    hki_copy_streaming(to, from, bytes);
 }

@@ -13,11 +13,13 @@ import torch
 from torch import Tensor, UntypedStorage, nn
 from torch.utils.weak import TensorWeakRef
 
+from ..._library import library
 from ..diagnosis._checksums import is_plain
 
 _SEQUENCES = (list, tuple, deque)
 _ATOMS = frozenset((bool, float, int, str, type(None)))
 _MIN_LAZY_BYTES = 64 << 10  # a smaller tensor is copied as fast
+_MAX_STREAMING_THREADS = 2  # more of PyTorch's threads copy faster than one that streams
 _HAS_LAZY_CLONE = all(hasattr(Tensor, name) for name in ("_lazy_clone", "_use_count")) and all(
     hasattr(torch._C, name) for name in ("_data_address", "_is_cow_tensor", "_storage_Use_Count")
 )
@@ -83,6 +85,12 @@ def _is_private(gradient: Tensor) -> bool:
     return bool(is_whole and max(references) <= 2)
 
 
+def _can_stream(tensor: Tensor) -> bool:
+    """Non-temporal stores do not read the old copy, and leave the weights in the cache."""
+    is_large = tensor.is_cpu and tensor.nbytes >= _MIN_LAZY_BYTES
+    return is_large and tensor.is_contiguous() and not (tensor.is_conj() or tensor.is_neg())
+
+
 class Snapshot:
     """Allocates nothing for a tensor whose shape and type the ``previous`` snapshot had.
 
@@ -108,9 +116,14 @@ class Snapshot:
 
         What the optimizer has written last comes first, as it may still be cached.
         """
+        stream = library().free.hk_tool_copy_streaming
+        is_serial = torch.get_num_threads() <= _MAX_STREAMING_THREADS
         while self._pending:
             buffer, tensor = self._pending.pop()
-            buffer.copy_(tensor)
+            if is_serial and _can_stream(tensor) and _can_stream(buffer):
+                stream(buffer.data_ptr(), tensor.data_ptr(), tensor.nbytes)
+            else:
+                buffer.copy_(tensor)
 
     def end(self) -> None:
         self.flush()
