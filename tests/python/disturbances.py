@@ -30,10 +30,12 @@ def _await_replacement(place):
     """Without it the job might finish before the new process is ready."""
     admit = hocket._recovery.admit
 
-    def insist(*arguments):
+    def insist(handle, max_ranks, *arguments):
+        if handle.ranks == max_ranks:
+            return admit(handle, max_ranks, *arguments)
         hocket._recovery.admit = admit
         say(place + ".respawn")
-        while not (grown := admit(*arguments)):
+        while not (grown := admit(handle, max_ranks, *arguments)):
             pass
         return grown
 
@@ -42,7 +44,7 @@ def _await_replacement(place):
 
 def await_set_up(rank, place):
     """No rank may die while another is in DDP's constructor."""
-    if dist.get_world_size() > 1:
+    if "HOCKET_JOIN" not in os.environ:
         file_barrier(rank, range(dist.get_world_size()), place + ".ready")
 
 

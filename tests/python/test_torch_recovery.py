@@ -299,12 +299,13 @@ def counting(rank, ranks, place, code):
     return counts
 
 
-def test_a_step_has_no_extra_operation(tmp_path):
+def test_a_step_has_one_extra_operation(tmp_path):
     counts = []
     for name, code in (("plain", PLAIN), ("tolerant", TOLERANT)):
         (tmp_path / name).mkdir()
         counts.append(run(2, tmp_path / name, counting, code)[0])
-    assert counts[0] == counts[1] == sorted(set(counts[0]))
+    assert counts[0] == sorted(set(counts[0]))
+    assert counts[1] == [count + 1 + step for step, count in enumerate(counts[0])]
 
 
 def failing(rank, ranks, place, body, error, pattern, attempts):

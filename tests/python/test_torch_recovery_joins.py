@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""FaultTolerant: a replacement uses the job's settings, and differences are repaired or raised."""
+"""FaultTolerant: the set-up of a joining process, growth, and the repair of differences."""
 
 import contextlib
 import os
+import random
 import warnings
 
 import pytest
@@ -14,9 +15,10 @@ dist = pytest.importorskip("torch.distributed")
 from disturbances import await_set_up, init  # noqa: E402
 from test_torch_recovery_state import linear, update, weights, with_sgd  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel  # noqa: E402
+from torch.utils.data import DataLoader  # noqa: E402
 
 import hocket  # noqa: E402
-from hocket.torch import FaultTolerant, LocalSGD  # noqa: E402
+from hocket.torch import ElasticBatchSampler, FaultTolerant, LocalSGD  # noqa: E402
 
 
 @contextlib.contextmanager
@@ -52,34 +54,91 @@ def scaling(rank, processes, place, port, is_local):
 
 
 @pytest.mark.parametrize("is_local", [False, True])
-def test_the_settings_of_the_job_win(tmp_path, is_local):
+def test_a_replacement_computes_the_settings_of_the_job(tmp_path, is_local):
     tmp_path.chmod(0o700)
     original, _, replacement = run(3, tmp_path, scaling, reserved_port(), is_local, lost=(1,))
-    assert original == (*replacement[:2], [])
-    of_loop, of_optimizer = replacement[2]
-    assert "the number of steps is 24, not 12" in of_loop
-    assert "Adam's betas is [0.5, 0.99], not [0.25, 0.99]" in of_optimizer
+    assert original == replacement and not original[2]
 
 
-def accumulating(rank, processes, place, port):
+def setting_up(_rank, _ranks, place, name, given, expected):
+    os.environ["HOCKET_JOIN"] = "1"
+    hocket.torch.replace("gloo")
+    start(*given, place, name=name)
+    rank, ranks = dist.get_rank(), dist.get_world_size()
+    assert (rank, ranks) == expected
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", UserWarning)
+        model = DistributedDataParallel(linear())
+        LocalSGD(linear().parameters(), 2)
+        dist.barrier()
+        with hocket.torch.original():
+            group = dist.new_group([0, rank], backend="gloo")
+        dist.barrier(group)
+        assert (group.rank(), group.size(), dist.new_subgroups(1)[0].size()) == (1, 2, 1)
+        assert dist.new_group([0]) == dist.GroupMember.NON_GROUP_MEMBER
+    with pytest.warns(UserWarning, match="assumes that all ranks pass") as caught:
+        dist.all_reduce(total := torch.tensor([5]))
+        dist.all_reduce(most := torch.tensor([5]), dist.ReduceOp.MAX)
+        dist.broadcast(most, 0)
+        dist.broadcast_object_list(names := ["run", {"seed": 1}])
+        dist.all_gather_object(gathered := [None] * ranks, "own")
+    assert len(caught) >= 5 and (total, most) == (5 * ranks, 5)
+    assert names == ["run", {"seed": 1}] and gathered == ["own"] * ranks
+    with warning_texts():
+        for _ in range(2):
+            model(torch.ones(4).double()).sum().backward()
+    assert model.module.bias.grad.tolist() == pytest.approx([2] * 4)
+    for call in (
+        lambda: dist.broadcast_object_list([None]),
+        lambda: dist.recv(total, 0),
+        lambda: dist.scatter(total),
+    ):
+        with pytest.raises(hocket.Unsupported, match="cannot receive.*state_dict"):
+            call()
+
+
+@pytest.mark.parametrize(
+    "case", [("hocket", (0, 3), (2, 3)), ("gloo", (1, 4), (1, 4)), ("hocket", (0, 1), (1, 2))]
+)
+def test_a_set_up_needs_no_other_rank_and_is_never_rank_0(tmp_path, case):
+    run(1, tmp_path, setting_up, *case)
+
+
+def differing(rank, processes, place, port, samples):
+    """The last process has other arguments, and grows the job."""
     init(rank, 2, place, port, replacements=1)
+    random.seed(dist.get_rank())  # the same in the last two
     model, optimizer = with_sgd(DistributedDataParallel(linear()))
-    every, training = 2 // dist.get_world_size(), FaultTolerant(model, optimizer)
+    data = torch.arange(samples if rank == 2 else 17)
+    sampler = ElasticBatchSampler(data, 4 + rank // 2, shuffle=False)
+    training, shares = FaultTolerant(model, optimizer, max_ranks=3), {}
     await_set_up(rank, place)
-    with pytest.raises(RuntimeError, match="WORLD_SIZE" if rank else "different operations"):
-        for step in training.steps(12):
-            with training:
-                if (rank, step) == (1, 3):
-                    die()
-                with model.no_sync() if step % every else contextlib.nullcontext():
-                    model(torch.ones_like(model.module.weight)).sum().backward()
-                if not step % every:
-                    optimizer.step()
+    with warning_texts() as texts:
+        try:
+            for step, share in training.batches(DataLoader(data, batch_sampler=sampler), 1):
+                with training:
+                    shares[step] = share.tolist()
+                    update(model, optimizer, training, step)
+        except hocket.Invalid as error:
+            return str(error)
+    return shares, random.random(), texts
 
 
-def test_a_replacement_that_accumulates_over_other_steps_does_not_hang(tmp_path):
+def test_a_job_grows_and_its_settings_win(tmp_path):
     tmp_path.chmod(0o700)
-    run(3, tmp_path, accumulating, reserved_port(), lost=(1,))
+    shares, draws, texts = zip(*run(3, tmp_path, differing, reserved_port(), 17))
+    batches = [sorted(i for share in shares for i in share[step]) for step in range(5)]
+    assert sum(batches, []) == list(range(17)) and list(map(len, batches)) == [4, 4, 3, 3, 3]
+    assert len(set(draws)) == 3
+    assert "batch_size is 4 in the job, not 5" in texts[2][0] and not texts[0]
+
+
+def test_a_job_continues_without_a_process_that_has_other_data(tmp_path):
+    tmp_path.chmod(0o700)
+    first, second, error = run(3, tmp_path, differing, reserved_port(), 18)
+    assert "length is 17 in the job, not 18" in error
+    batches = [sorted(first[0][step] + second[0][step]) for step in range(5)]
+    assert sum(batches, []) == list(range(17)) and list(map(len, batches)) == [4, 4, 3, 3, 3]
 
 
 def drifting(rank, ranks, place):

@@ -19,7 +19,7 @@ torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 from contract import require_native  # noqa: E402
-from disturbances import await_set_up, init, lag  # noqa: E402
+from disturbances import await_set_up, init, lag, lead  # noqa: E402
 from training_loop import BUGS, SCALED_SETTINGS, CarelessLoop, Loop, Recipe  # noqa: E402
 
 import hocket.torch  # noqa: E402
@@ -66,7 +66,9 @@ def disturbed(rank, processes, place, port, settings, recipe, victim, fatal_poin
             if (rank, loop.step, point) == (victim, lag_step + 1, "start"):
                 has_lagged = True
                 say(place + ".led")
-            elif rank != victim and (loop.step, point) == (lag_step, "end"):
+            elif (rank, loop.step, point) == (victim, lag_step, "end"):
+                lead(place)
+            elif (loop.step, point) == (lag_step, "end"):
                 has_lagged = True
                 lag(place)
         # It dies only after the others have received its state.
@@ -116,8 +118,6 @@ def careless_alone(rank, ranks, place, port, recipe):
 
 def careless(rank, processes, place, port, settings, recipe, death, bad_step):
     """Returns the result or the error, and the warnings."""
-    if "update_skipped_by_one" in recipe.habits:
-        hocket.torch.recovery._job_settings._UPDATE_SECONDS = 1.0
     init(rank, RANKS, place, port, 1, configure(rank, place, settings))
 
     def reach(point):
@@ -145,8 +145,7 @@ def test_careless_loop_ends_equal_or_raises(tmp_path, seed):
     recipe = Recipe.draw(chance)
     bugs = chance.sample(BUGS, seed % 3)
     recipe.habits |= {"scheduler", *bugs, *chance.sample(SCALED_SETTINGS, chance.randint(1, 4))}
-    needs = {"forgotten_scaler": "grad_scaler", "forgotten_optimizer": "slow_optimizer"}
-    recipe.habits |= {needs[bug] for bug in bugs if bug in needs}
+    recipe.habits |= {"grad_scaler"} if "forgotten_scaler" in bugs else set()
     settings = SPACE.draw(chance, "recovery=respawn replicas=auto,on")
     if settings["backend"] == "native":
         require_native()

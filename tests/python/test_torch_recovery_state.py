@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """FaultTolerant: snapshots, transfers, their verification, the sampler and local SGD."""
 
+import functools
+import gc
 import multiprocessing
 import random
 import warnings
@@ -108,18 +110,21 @@ def test_snapshot_every(tmp_path):
 def waiting_for_a_future(rank, ranks, place):
     start(rank, ranks, place)
     model, optimizer = with_sgd(DistributedDataParallel(linear()))
-    training, work = FaultTolerant(model, optimizer), None
+    model.module.total = torch.tensor(7.0)
+    training, work, kept = FaultTolerant(model, optimizer), None, None
     await_set_up(rank, place)
     with pytest.raises(hocket.Invalid, match=r"use Work.wait\(\)"):
         for _ in training.steps(2):
             with training:
                 if work:
-                    with pytest.warns(UserWarning, match="output is undefined"):
+                    assert kept.wait() and model.module.total == 7
+                    with pytest.raises(hocket.Invalid, match="output is undefined"):
                         work.wait()
                     work.get_future().wait()
                 if rank:
                     wait_until(place)
                     die()
+                kept = dist.all_reduce(model.module.total.fill_(1), async_op=True)
                 work = dist.all_reduce(torch.ones(1), async_op=True)
                 say(place)
                 optimizer.step()
@@ -269,7 +274,7 @@ def misusing(rank, ranks, place, pattern):
         for _ in training.steps(1):
             with training:
                 if group is dist.group.WORLD:
-                    with pytest.warns(UserWarning, match="Adam trains the model but is no arg"):
+                    with pytest.raises(hocket.Invalid, match="Adam trains the model but is no arg"):
                         torch.optim.Adam(model.parameters()).step()
                     file_barrier(rank, range(ranks), place + ".warned")
                     say(place + ".led")
@@ -292,15 +297,76 @@ def with_distributed_sampler(rank, ranks, place):
         training.batches(loader, 1)
     with pytest.raises(hocket.Invalid, match="one of 2 ranks without a sample"):
         training.batches(DataLoader(range(8), batch_sampler=ElasticBatchSampler(range(8), 1)), 1)
+    del loader
+
+    def refuses(pattern, body=lambda: None):
+        training = FaultTolerant(model, optimizer)
+        with pytest.raises(hocket.Invalid, match=pattern):
+            for _ in training.steps(1):
+                with training:
+                    body()
+        gc.collect()
+
+    class Reversed(DistributedSampler):
+        def __iter__(self):
+            return reversed(range(self.rank, 8, self.num_replicas))
+
+    class Cached(DistributedSampler):
+        def __init__(self):
+            super().__init__(range(8))
+
+    for kind in (DistributedSampler, Reversed):
+        sampler = kind(range(8))
+        refuses("would skip or repeat", functools.partial(list, DataLoader(range(8), 2, False, sampler)))
+        refuses("would skip or repeat", lambda kind=kind: list(kind(range(8))))
+        list(sampler)
+        refuses("that the set-up has iterated over")
+    sampler = Cached()
+    refuses("Cached has its own constructor")
+    del sampler
+    gc.collect()
+    refuses("create it before the loop", lambda: torch.optim.lr_scheduler.StepLR(optimizer, 1))
+    twins = [torch.optim.lr_scheduler.StepLR(optimizer, k) for k in (1, 2)]
+    refuses(f"several {type(twins[0]).__name__}")
+    file_barrier(rank, range(ranks), place + ".ended")
+
+
+def test_samplers_and_schedulers_that_cannot_be_restored_are_refused(tmp_path):
+    run(2, tmp_path, with_distributed_sampler)
+
+
+def fine_tuning(rank, processes, place, port, ranks):
+    """Passes no scheduler, unfreezes the bias for a while, and evaluates in each step."""
+    init(rank, ranks, place, port, processes - ranks)
+    network = linear()
+    network.bias.requires_grad_(False)
+    model, optimizer = with_sgd(DistributedDataParallel(network))
+    lr = torch.optim.lr_scheduler
+    phases = [lr.ExponentialLR(optimizer, gamma) for gamma in (0.9, 0.5)]
+    scheduler = lr.SequentialLR(optimizer, phases, [4])
+    sampler, whole = DistributedSampler(range(12)), DistributedSampler(range(12), 1, 0)
+    gc.freeze()
+    training = FaultTolerant(model, optimizer, snapshot_every=2)
     await_set_up(rank, place)
-    with pytest.warns(UserWarning, match="DistributedSampler was made for another number"):
-        for step in training.steps(2):
-            with training:
-                die() if rank else update(model, optimizer, training, step)
+    for step in training.steps(10):
+        with training:
+            network.bias.requires_grad_(3 <= step < 8)
+            update(model, optimizer, training, step)
+            scheduler.step()
+            if (rank, step) in ((1, 3), (0, 7)) and ranks > 1:
+                die()
+            model.eval()
+            dist.all_reduce(seen := torch.tensor(list(sampler)).bincount(minlength=12))
+            assert seen.tolist() == [1] * 12 and (ranks == 1 or len(list(whole)) == 12)
+            model.train()
+    return weights(model)
 
 
-def test_a_distributed_sampler_causes_a_warning(tmp_path):
-    run(2, tmp_path, with_distributed_sampler, lost=(1,))
+def test_schedulers_unfrozen_layers_and_evaluation_follow_the_ranks(tmp_path):
+    tmp_path.chmod(0o700)
+    (expected,) = run(1, tmp_path, fine_tuning, reserved_port(), 1)
+    for result in run(4, tmp_path, fine_tuning, reserved_port(), 3, lost=(0, 1))[2:]:
+        assert result == pytest.approx(expected, abs=1e-9)
 
 
 def diloco(rank, processes, place, port, ranks, fatal_step):
@@ -381,6 +447,9 @@ def rejecting(rank, ranks, place):
     model, optimizer = with_sgd(DistributedDataParallel(linear()))
     with pytest.raises(hocket.Invalid, match="snapshot_every is 0"):
         FaultTolerant(model, optimizer, snapshot_every=0)
+    for max_ranks in (0, 2.5):
+        with pytest.raises(hocket.Invalid, match=f"max_ranks is {max_ranks}"):
+            FaultTolerant(model, optimizer, max_ranks=max_ranks)
     with pytest.raises(hocket.Invalid, match="on_recovery is 1"):
         FaultTolerant(model, optimizer, on_recovery=1)
     with pytest.raises(hocket.Unsupported, match="LocalSGD is not on the default"):

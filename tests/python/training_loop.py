@@ -121,7 +121,7 @@ class Loop:
             "cpu", init_scale=4.0, growth_interval=3, enabled=self.has("grad_scaler")
         )
         self.average = swa_utils.AveragedModel(net)
-        self.pending = None
+        self.pending, self.average.count = None, torch.ones(1)  # a snapshot holds the output
         self.histogram = torch.zeros(1 << 16)  # large enough to be compressed or striped
         self.group = dist.new_group([0, 1]) if self.has("subgroup") else None
         self.steps, self.epochs = STEPS, EPOCHS
@@ -265,26 +265,25 @@ class Loop:
             weight.data = trained
         if self.has("late_wait"):
             self.reach("late_wait")
-            self.pending = dist.all_reduce(torch.ones(1), async_op=True)
+            self.pending = dist.all_reduce(self.average.count.fill_(1), async_op=True)
 
 
-# A replacement computes these differently, and must use the job's.
-SCALED_SETTINGS = ("batches", "length", "rate", "schedule", "snapshots")
+# These depend on the number of ranks in the set-up, or on a scheduler that is no argument.
+SCALED_SETTINGS = (
+    *("batches", "length", "rate", "schedule", "snapshots"),
+    *("forgotten_scheduler", "scaled_average", "scaled_clipping"),
+)
 # These may make the replicas differ.
 BUGS = (
     "flipped_bit",
-    "forgotten_optimizer",
     "forgotten_scaler",
-    "forgotten_scheduler",
     "rank_dependent_rate",
-    "scaled_average",
-    "scaled_clipping",
     "update_skipped_by_one",
 )
 
 
 class CarelessLoop(Loop):
-    """Its set-up depends on `rank` and `ranks`, which are 0 and 1 in a replacement."""
+    """Its set-up depends on `rank` and `ranks`."""
 
     def __init__(self, recipe, reach, rank, ranks, bad_step=None):
         self.rank, self.ranks, self.bad_step = rank, ranks, bad_step
@@ -304,7 +303,7 @@ class CarelessLoop(Loop):
             self.scheduler = torch.optim.lr_scheduler.LambdaLR(
                 self.inner, lambda k: 0.98 ** (k * self.ranks)
             )
-        optional = {"optimizer": self.slow, "scaler": self.scaler, "scheduler": self.scheduler}
+        optional = {"scaler": self.scaler, "scheduler": self.scheduler}
         forgotten = [o for name, o in optional.items() if self.has(f"forgotten_{name}")]
         return [o for o in super().objects() if o not in forgotten]
 

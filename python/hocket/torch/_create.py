@@ -19,6 +19,9 @@ from .base import _startup
 from .base._behavior import HOCKET, Behavior
 from .diagnosis import _step_trace
 from .optimization._switch import optimize_by_variable
+from .recovery import _distributed_sampler
+from .recovery._default_group import must_join
+from .recovery._respawned import SetUpGroup
 from .training._gradient_wire import compress_by_variable
 
 
@@ -52,6 +55,11 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
     if is_idle_nccl(devices.get("cuda", "")):
         devices["cuda"] = devices["cpu"]  # so "cpu:hocket,cuda:nccl" runs on any machine
     backends = set(devices.values())
+    if found and must_join():
+        _install_hooks()
+        group = SetUpGroup(o, pg_options, behavior)
+        group._pg_options = pg_options
+        return group
     # torch cannot reconfigure a group of several backends.
     if getattr(o, "enable_reconfigure", False) and len(backends) <= 1:
         _startup.end()
@@ -76,13 +84,18 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
     return backend
 
 
+def _install_hooks() -> None:
+    _step_trace.install()
+    _distributed_sampler.install()
+    optimize_by_variable()  # the program may have set it after importing torch
+    compress_by_variable()
+
+
 def new_backend(
     o: Any, joined: Joined, is_native: bool, behavior: Behavior, others: dict[str, str]
 ) -> Any:
     """``others`` has the group's backends that are not hocket's, by device."""
-    _step_trace.install()
-    optimize_by_variable()  # the program may have set it after importing torch
-    compress_by_variable()
+    _install_hooks()
     if is_native:
         from .backend._native import NativeBackend
 

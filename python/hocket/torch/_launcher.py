@@ -103,7 +103,7 @@ def _recorded(original: Callable[..., Rendezvous], url: str, options: dict[str, 
 
 def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
     if must_join():
-        return _respawned.rendezvous()
+        return _respawned.rendezvous(url)
     if (
         url in ("env://", "env:")  # an explicit rank or size is in the query
         and not all(map(os.environ.get, _TORCH_VARIABLES))

@@ -20,6 +20,7 @@ _DDP = "torch.nn.parallel:DistributedDataParallel"
 _FSDP = "torch.distributed.fsdp._fully_shard._fsdp_collectives"
 _FSDP_LAYER = "torch.distributed.fsdp._fully_shard._fsdp_param_group:FSDPParamGroup"
 _FSDP_STATE = "torch.distributed.fsdp._fully_shard._fsdp_state:FSDPState"
+_SCHEDULERS = "torch.optim.lr_scheduler"
 Needs = dict[str, tuple[str, ...]]  # "MODULE:ATTRIBUTE", and for a function some of its variables
 
 
@@ -70,8 +71,13 @@ PATCHES = {
     ),
     # In a respawned process.
     "subgroups": Patch(
-        (f"{_C10D}:_new_group_with_tag", "torch.distributed:new_subgroups"),
-        "Its set-up runs as the only rank, and names ranks that it has not joined yet.",
+        (f"{_C10D}:_new_group_with_tag",),
+        "In its set-up, a group of another backend would wait for the running ranks.",
+    ),
+    # With the first loop of FaultTolerant.
+    "schedulers": Patch(
+        (f"{_SCHEDULERS}:LRScheduler.__init__", f"{_SCHEDULERS}:ReduceLROnPlateau.__init__"),
+        "An optimizer does not know its schedulers.",
     ),
     # With the first group.
     "callbacks": Patch(
@@ -173,6 +179,7 @@ PATCHES = {
     ),
 }
 
+# recovery/_distributed_sampler.py also adds the attribute DistributedSampler.rank.
 # extension/native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
 
 FRAMES = {
@@ -185,6 +192,16 @@ FRAMES = {
         f"{_C10D}:init_process_group",
         ("backend", "pg_options"),
         "A rendezvous handler is not told the backend.",
+    ),
+    "object_broadcast": Frame(
+        f"{_C10D}:broadcast_object_list",
+        ("object_list",),
+        "In the set-up of a joining process, only this rank's objects can be the result.",
+    ),
+    "sampler": Frame(
+        "torch.utils.data.distributed:DistributedSampler.__iter__",
+        ("self",),
+        "A subclass may draw samples without calling this method, in one of the same name.",
     ),
     "spawn": Frame(  # hocket/_uncaught.py reads it, since a worker may use only the binding
         "torch.multiprocessing.spawn:_wrap",

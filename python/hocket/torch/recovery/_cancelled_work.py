@@ -8,23 +8,42 @@ that variable can hold an operation of the failed attempt, whose error was handl
 from __future__ import annotations
 
 import functools
-import warnings
 from typing import Any
+
+from torch import Tensor
+from torch.utils._pytree import tree_leaves
 
 from ..._errors import Broken
 from ..backend._group import all_backends
 from ..backend.fallback._work import HocketWork
+from ..diagnosis._checksums import is_plain
 from ..extension import _build
 from ._default_group import failure_of
+from ._replica import Replica
+from ._replica_checks import reject
 
-_handled: set[str] = set()  # the errors of groups that a recovery has destroyed
+# For the error of each group that a recovery has destroyed, the storages that it has restored.
+_handled: dict[str, set[int]] = {}
 
 
-def note_failures() -> None:
+def _storages(values: Any) -> set[int]:
+    tensors = (value for value in tree_leaves(values) if isinstance(value, Tensor))
+    return {t.untyped_storage()._cdata if is_plain(t) else id(t) for t in tensors}
+
+
+def note_failures(replica: Replica) -> None:
     """Call it before a recovery destroys the groups."""
+    tables = (t for module in replica.modules() for t in (vars(module), module._buffers))
+    restored = _storages(
+        [
+            [value for table in tables for value in table.values() if isinstance(value, Tensor)],
+            [(p, p.grad) for p in replica.parameters() if p.is_leaf],
+            [dict(o.state_dict()) for o in replica.others if o not in replica.local_sgd],
+        ]
+    )
     for backend in all_backends():
         if failure_of(backend._handle):
-            _handled.add(backend._handle.lib.last_error(backend._handle.at))
+            _handled[backend._handle.lib.last_error(backend._handle.at)] = restored
             extension: Any = _build.load_cached() if backend.is_native else None
             _wrap_wait(extension.Work if extension else HocketWork)
 
@@ -45,11 +64,13 @@ def _wrap_wait(work_class: Any) -> None:
         except Broken as error:
             if not is_handled(error):
                 raise
-        warnings.warn(
-            "FaultTolerant: a recovery has cancelled this operation, so its output is undefined. "
-            "To have the output restored, keep it in the state_dict() of an argument",
-            stacklevel=2,
-        )
+            outputs = _storages(work.result())
+            if not any(text in str(error) and outputs <= kept for text, kept in _handled.items()):
+                reject(
+                    "a recovery has cancelled this operation, so its output is undefined: wait in "
+                    "the step that starts it, or return the output from the state_dict() of an "
+                    "argument"
+                )
         return True
 
     work_class.wait = wait

@@ -5,10 +5,15 @@ from __future__ import annotations
 
 from typing import Any
 
+import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from ..._weak import WeakTable
+from ..diagnosis._divergence import replicated_parameters
 from ..training._wire import WireState
+
+_reduced = WeakTable()  # the parameters of each model's present reducer
 
 
 def reduced_parameters(model: Any) -> set[Tensor] | None:
@@ -22,12 +27,26 @@ def reduced_parameters(model: Any) -> set[Tensor] | None:
         )
 
 
+def average_unfrozen(model: Any, reduced: set[Tensor]) -> Any:
+    """Makes it average other parameters too while they require a gradient. Returns the hook."""
+    frozen = [p for p in replicated_parameters(model).values() if p not in reduced]
+    _reduced.add(model, reduced)
+
+    def before_forward(*_: object) -> None:
+        present = _reduced.get(model)
+        if torch.is_grad_enabled() and any(p.requires_grad != (p in present) for p in frozen):
+            reset(model, reduced | {p for p in frozen if p.requires_grad})
+
+    return model.register_forward_pre_hook(before_forward)
+
+
 def reset(model: Any, reduced: set[Tensor]) -> None:
     """Gives it a new reducer for these parameters, whichever of them are frozen now.
 
     DDP's _update_process_group keeps the bucket layout, which differs on a new rank and after a
     failure in the bucket rebuild. Gradients of different parameters would be summed.
     """
+    _reduced.add(model, reduced)
     model.reducer._remove_autograd_hooks()
     flags = {p: p.requires_grad for p in model.parameters()}
     for parameter in flags:

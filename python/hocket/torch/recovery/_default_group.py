@@ -7,7 +7,7 @@ import contextlib
 import ctypes
 import math
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import NoReturn
 
 import torch.distributed as dist
@@ -116,13 +116,16 @@ def admit(max_ranks: int) -> Handle | None:
         return _recovery.admit(backend._handle, max_ranks, variables)
 
 
-def join() -> None:
-    """Waits until the running job admits this process, and makes that job the default group."""
+def join(meanwhile: Callable[[], float] = lambda: 0.2) -> None:
+    """Waits until the running job admits this process, and makes that job the default group.
+
+    Calls ``meanwhile`` repeatedly, after the seconds that it has returned.
+    """
     global _has_joined
     backend = default_backend()
-    settings = settings_of(backend._timeout, backend._pg_options)
+    config = ctypes.byref(settings_of(backend._timeout, backend._pg_options))
     with _gloo_settings.translated(backend._behavior, backend._rank) as variables:
         create = _variables.overriding(variables)(library().free.hk_comm_create_env)
-        handle = _bootstrap.meet(lambda at: create(at, ctypes.byref(settings)), BY_STATUS)
-    replace_default_group(handle)
+        handle = _bootstrap.meet(lambda at: create(at, config), BY_STATUS, meanwhile)
     _has_joined = True
+    replace_default_group(handle)

@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
+import array
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from types import TracebackType
-from typing import Any
+from typing import Any, NoReturn
 
 import torch
 import torch.distributed as dist
@@ -19,17 +20,30 @@ from .._errors import BY_STATUS
 from ..backend._group import abort_all_groups, all_backends
 from ..diagnosis._checksums import Ranks
 from ..optimization import _switch
-from . import _cancelled_work, _default_group, _replica_checks, _sampler, _state_transfer
+from . import (
+    _accelerate,
+    _cancelled_work,
+    _ddp_reset,
+    _default_group,
+    _distributed_sampler,
+    _leaving,
+    _replica_checks,
+    _sampler,
+    _schedulers,
+    _state_transfer,
+)
 from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
 from ._job_settings import JobSettings
-from ._replica import Replica
+from ._replica import Replica, _unsynchronized
 from ._replica_checks import reject
 from ._replica_state import ReplicaState
 
 _STEP_BITS = 39
 _NO_STATE = 0  # the progress of a new rank
 _MAX_RETRIES = 3  # of a step that fails although no rank is lost
+_JOIN_POLL_SECONDS = 0.05
+_VERDICT_TAG = 1  # of its communicator, to tell it from the program's subgroups
 _STALE_GROUP_TEXTS = ("communicator has been destroyed", "not initialized in the world group map")
 
 
@@ -61,8 +75,9 @@ class FaultTolerant:
 
     ``objects``: the models, their optimizers, and whatever else has a state_dict() that is equal on
     all ranks. A failure rolls them back to a snapshot, which is taken every ``snapshot_every``
-    steps. ``on_recovery()`` runs on all ranks whenever the default group has been replaced.
-    Raises Unsupported for sharded state. See docs/guides/recovery-pytorch.md.
+    steps. ``on_recovery()`` runs on all ranks whenever the default group has been replaced. The job
+    admits new ranks up to ``max_ranks``, by default its first size. Raises Unsupported for sharded
+    state. See docs/guides/recovery-pytorch.md.
     """
 
     def __init__(
@@ -70,6 +85,7 @@ class FaultTolerant:
         *objects: Any,
         snapshot_every: int = 1,
         on_recovery: Callable[[], object] | None = None,
+        max_ranks: int | None = None,
     ) -> None:
         _replica_checks.check_default_group()
         _replica_checks.check_objects(objects)
@@ -77,19 +93,26 @@ class FaultTolerant:
             reject(f"snapshot_every is {snapshot_every!r}: pass a number of steps, 1 or more")
         if on_recovery is not None and not callable(on_recovery):
             reject(f"on_recovery is {on_recovery!r}: pass a function without arguments")
+        self._first_ranks: int = dist.get_world_size()
+        self._max_ranks = self._first_ranks if max_ranks is None else max_ranks
+        _recovery.check_unsigned("FaultTolerant: max_ranks", self._max_ranks)
+        self._max_ranks = int(self._max_ranks)
+        if self._max_ranks < self._first_ranks:
+            reject(f"max_ranks is {max_ranks}: pass the job's size, {self._first_ranks}, or more")
         self._replica = Replica(objects)
         _replica_checks.check_replica(self._replica)
         _state_transfer.check(self._replica)
         self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
-        self._settings = JobSettings(self._replica)
+        self._settings, self._notice = JobSettings(), _leaving.LoopNotice()
         self._settings.add("snapshot_every", self, "_snapshot_every")
+        for number, outer in enumerate(self._replica.local_sgd, 1):
+            self._settings.add_local_sgd(number, outer)
         self._is_past_snapshot = False  # a step has run since
         self.weight = 1.0  # the factor for a mean loss over the latest share
-        self._max_ranks: int = dist.get_world_size()
         self._snapshot_step: int | None = None  # None until this rank has the job's state
         self._failure: BaseException | None = None
         self._blocks = 0  # `with` blocks entered in this iteration
-        self._has_started = self._has_resumed = self._has_checked_samplers = False
+        self._has_started = self._has_resumed = self._has_updated = False
         self._retries: Counter[int] = Counter()  # recoveries that removed no rank, by progress
 
     def shard(self, *batches: Any) -> Any:
@@ -101,8 +124,11 @@ class FaultTolerant:
             reject("shard: a batch is a dictionary: pass its values as separate arguments")
         rank, ranks = dist.get_rank(), dist.get_world_size()
         lengths = sorted({len(batch) for batch in batches})
-        if len(lengths) != 1 or lengths[0] < ranks:
-            reject(f"shard: the lengths are {lengths}: pass batches of one length, {ranks} or more")
+        if len(lengths) != 1 or lengths[0] < self._max_ranks:
+            reject(
+                f"shard: the lengths are {lengths}: pass batches of one length, {self._max_ranks} "
+                "or more"
+            )
         shares = tuple(batch[rank::ranks] for batch in batches)
         self.weight = _weight(len(shares[0]), lengths[0])
         return shares if len(shares) > 1 else shares[0]
@@ -122,23 +148,36 @@ class FaultTolerant:
             )
         if error is not None and _is_recoverable(error):
             self._failure = error
+        elif self._notice.exit and isinstance(error, _leaving.WORKER_ERRORS):
+            abort_all_groups()
+            self._leave()
         return self._failure is not None
 
     def steps(self, stop: int, *, start: int = 0) -> Iterator[int]:
         """Yields the numbers of the steps that this rank must run, from ``start`` to ``stop - 1``.
 
         After a failure it repeats numbers, or skips those whose result another rank has sent. It
-        ends when all ranks have finished. Raises NoQuorum if this rank must not continue.
+        ends when all ranks have finished. Raises NoQuorum if this rank must not continue, and
+        SystemExit after the step in which it gets SIGTERM.
         """
         for name, value in (("stop", stop), ("start", start)):
             _recovery.check_unsigned(f"FaultTolerant: steps: {name}", value, _STEP_BITS)
         if self._has_started:
             reject("steps() was called before: use one loop for the steps of all epochs")
         _replica_checks.check_replica(self._replica)  # a hook may have been added since
+        self._adopt()
         _state_transfer.check(self._replica)  # or a checkpoint loaded
         self._has_started, self._stop = True, stop
         self._settings.add("the number of steps", self, "_stop")
         return self._run(start)
+
+    def _adopt(self) -> None:
+        """Adds the state that belongs to the arguments."""
+        old = self._replica
+        more = _schedulers.forgotten(old) + _accelerate.adopt(old.optimizers, self._first_ranks)
+        if more:
+            self._replica = Replica([*old.objects, *more])
+            self._replica.ddp_models = old.ddp_models  # layers may have been frozen since
 
     def batches(self, loader: Any, epochs: int, *, start: int = 0) -> Iterator[tuple[int, Any]]:
         """Like steps(), but also yields this rank's batch for each step, and sets ``weight``.
@@ -149,6 +188,7 @@ class FaultTolerant:
             reject(
                 "batches: loader cannot follow a change of ranks: create it with "
                 "DataLoader(dataset, batch_sampler=hocket.torch.ElasticBatchSampler(dataset, size))"
+                ", and do not pass it to accelerator.prepare()"
             )
         if not getattr(loader, "in_order", True):
             reject("batches: loader has in_order=False: a step needs the batch with its number")
@@ -159,38 +199,96 @@ class FaultTolerant:
 
     def _with_batches(self, steps: Iterator[int], loader: Any) -> Iterator[tuple[int, Any]]:
         sampler, expected = loader.batch_sampler, None
+
+        def restart(step: int, is_extra: bool) -> Iterator[Any]:
+            sampler._seek(step, self._max_ranks)
+            if self._notice.exit:
+                loader._iterator = None  # the signal may have killed persistent workers
+            # An iterator draws a seed, which it would not do here in a run without failures.
+            with torch.random.fork_rng(devices=[], enabled=is_extra or loader.persistent_workers):
+                return iter(loader)
+
         for step in steps:
             handle, index = default_backend()._handle, step % len(sampler)
-            if not index or (step, handle) != expected:  # what the workers have prefetched is void
-                sampler._seek(step, self._max_ranks)
-                # An iterator draws a seed, which it would not do here in a run without failures.
-                is_extra = bool(index or loader.persistent_workers)
-                with torch.random.fork_rng(devices=[], enabled=is_extra):
-                    iterator = iter(loader)
-            expected, positions = (step + 1, handle), sampler._positions(index)
+            has_notice = self._notice.exit is not None
+            try:
+                if not index or (step, handle, has_notice) != expected:  # prefetches are void
+                    iterator = restart(step, is_extra=bool(index))
+                batch = next(iterator)
+            except _leaving.WORKER_ERRORS:
+                if has_notice or not self._notice.exit:
+                    raise
+                batch = next(iterator := restart(step, is_extra=True))
+            expected, positions = (step + 1, handle, has_notice), sampler._positions(index)
             self.weight = _weight(len(positions[handle.rank :: handle.ranks]), len(positions))
-            yield step, next(iterator)
+            yield step, batch
 
     def _run(self, start: int) -> Iterator[int]:
-        with _default_group.recovery_loop(), contextlib.ExitStack() as hooks:
-            for hook in self._replica.add_hooks():
-                hooks.enter_context(hook)
-            hooks.enter_context(register_optimizer_step_pre_hook(self._settings.before_update))
+        with contextlib.ExitStack() as stack:
+            for context in self._contexts():
+                stack.enter_context(context)
             self._state = ReplicaState(self._replica)
             self._comparison = Comparison(self._replica, self._state, self._transfer)
             self._replica.snapshot()
             if _default_group.must_join():
-                _default_group.join()
-                with self._catching():
-                    self._resume(root=0, is_stale=True)
+                self._join()
             else:
                 self._snapshot_step = start
+                with self._catching():
+                    self._state.generators.compare(Comm(default_backend()._handle), is_new=False)
             while True:
-                if self._failure is not None:
-                    self._recover()
+                self._recover()
                 yield from self._run_until_failure()
                 if self._failure is None and self._finish():
                     return
+
+    def _contexts(self) -> Iterator[Any]:
+        replica, optimized = self._replica, set(self._replica.optimized())
+        trained = [m for m in replica.models if not optimized.isdisjoint(m.parameters())]
+        self._trained = [m.module for m in replica.ddp_models] or trained
+        self._was_training = self._is_training()
+        yield _distributed_sampler.watching(self._is_evaluating, replica.optimizers[0])
+        yield _schedulers.refusing_new_ones(replica)
+        yield _default_group.recovery_loop()
+        yield from replica.add_hooks()
+        for model, reduced in replica.ddp_models.items():
+            assert reduced is not None
+            yield _ddp_reset.average_unfrozen(model, reduced)
+        yield register_optimizer_step_pre_hook(self._before_update)
+        yield self._notice
+
+    def _before_update(self, optimizer: Any, *_: object) -> None:
+        _replica_checks.check_optimizer(self._replica, optimizer)
+        self._has_updated, self._was_training = True, self._is_training()
+
+    def _is_training(self) -> list[bool]:
+        return [model.training for model in self._trained]
+
+    def _is_evaluating(self) -> bool:
+        """The mode alone does not tell, because some programs train after eval()."""
+        modes = zip(self._was_training, self._is_training())
+        return not torch.is_grad_enabled() or any(before and not now for before, now in modes)
+
+    def _join(self) -> None:
+        def check_notice() -> float:
+            if self._notice.exit:
+                raise self._notice.exit
+            return _JOIN_POLL_SECONDS
+
+        _default_group.join(check_notice)
+        try:
+            with self._catching():
+                self._resume(root=0, is_stale=True)
+            self._recover()
+        except _errors.Invalid:  # the job continues without this rank
+            abort_all_groups()
+            _leaving.leave()
+            raise
+
+    def _leave(self) -> NoReturn:
+        assert self._notice.exit is not None
+        _leaving.leave()
+        raise self._notice.exit
 
     @contextlib.contextmanager
     def _catching(self) -> Iterator[None]:
@@ -203,37 +301,68 @@ class FaultTolerant:
 
     def _run_until_failure(self) -> Iterator[int]:
         assert self._snapshot_step is not None
+        self._common_step = self._snapshot_step  # of the latest snapshot that all ranks have taken
         for step in range(self._snapshot_step, self._stop):
             with self._catching():
-                if step == self._snapshot_step and dist.get_world_size() < self._max_ranks:
+                if step == self._common_step:
                     self._admit()
                 self._comparison.before_step(step)
             if self._failure is not None:
                 return
-            self._blocks, self._is_past_snapshot = 0, True
+            self._blocks, self._is_past_snapshot, self._has_updated = 0, True, False
             yield step
             if self._failure is not None:
                 return
             if not self._blocks:
                 reject("use `with` exactly once in each iteration of steps()")
-            is_due = step + 1 - self._snapshot_step >= self._snapshot_every
-            is_last = step == self._stop - 1
             with self._catching():
-                self._settings.end_step()
-                if is_last or (is_due and self._replica.is_replicated()):
-                    self._commit(step, is_last)
+                self._end_step(step)
             if self._failure is not None:
                 return
 
-    def _commit(self, step: int, is_last: bool) -> None:
-        """Takes a snapshot, unless an operation has failed, even one that nobody waited for."""
-        for outer in self._replica.local_sgd if is_last else ():
+    def _end_step(self, step: int) -> None:
+        replica, is_last = self._replica, step == self._stop - 1
+        # All ranks must decide alike, so this does not depend on the values of gradients.
+        accumulates = not self._has_updated and any(m in _unsynchronized for m in replica.ddp_models)
+        if not is_last and (accumulates or replica.is_in_interval()):
+            return
+        for outer in replica.local_sgd if is_last else ():
             outer.finish()
-        for failure in _default_group.finish_collectives():
+        for failure in _default_group.finish_collectives():  # even one that nobody waited for
             if _is_recoverable(failure):
                 raise failure
-        self._replica.snapshot()
-        self._snapshot_step, self._is_past_snapshot = step + 1, False
+        if is_last:
+            self._snapshot(step + 1)
+        else:
+            self._vote(step + 1)
+
+    def _snapshot(self, step: int) -> None:
+        if self._snapshot_step != step:
+            self._replica.snapshot()
+            self._snapshot_step, self._is_past_snapshot = step, False
+
+    def _vote(self, step: int) -> None:
+        """Takes a snapshot if it is due, and lets the ranks with a notice leave before ``step``."""
+        is_possible, leaves = self._replica.is_replicated(), self._notice.exit is not None
+        is_due = step - self._common_step >= self._snapshot_every
+        ballot = array.array("i", [leaves, not is_possible])
+        vote = Comm(default_backend()._handle).all_reduce(ballot, "max", async_op=True)
+        if is_possible and is_due:
+            self._snapshot(step)
+        any_leaves, any_objects = False, not is_possible
+        with self._catching():
+            any_leaves, any_objects = vote.wait()
+        # Others have acted on the result. After a death, this rank stays for the quorum.
+        if isinstance(self._failure, (_errors.Aborted, _errors.PeerLeft)):
+            any_leaves = leaves
+        if any_leaves and not any_objects:
+            if leaves:
+                self._leave()
+            self._failure = self._failure or _errors.PeerLeft("a rank has left on notice")
+        if self._failure is not None and is_possible:
+            self._snapshot(step)
+        elif is_due and not any_objects:
+            self._common_step = step
 
     def _admit(self) -> None:
         """Repeats until nobody joins, because a new rank also begins its first step here."""
@@ -244,30 +373,32 @@ class FaultTolerant:
     def _finish(self) -> bool:
         """Returns whether all ranks have the final state.
 
-        A rank that fails in the first barrier knows that none has left the second one. So all will
-        take part in its recovery.
+        A barrier can succeed on some ranks and fail on others. So rank 0 decides, and tells each
+        rank in a message that the death of a third cannot stop. If it finishes, no other rank
+        recovers and becomes a second rank 0.
         """
-        comm = Comm(default_backend()._handle)
-        with self._catching():
+        comm, is_finished = Comm(default_backend()._handle), False
+        with self._catching(), comm.group(range(comm.ranks), _VERDICT_TAG) as verdicts:
+            verdicts._handle.set_peer_scope(True)
             self._comparison.after_loop()
-            comm.barrier()
-        if self._failure is not None:
-            return False
-        with self._catching():
-            comm.barrier()
-        if self._failure is None:
-            return True
-        with contextlib.suppress(_errors.NoQuorum):  # most ranks have finished and left
-            self._recover()
-            return False
-        return True
+            comm.barrier()  # now rank 0 has `verdicts`, and destroys it if it fails
+            with self._catching():
+                comm.barrier()  # now all ranks will wait for the verdict
+            if comm.rank:
+                verdicts.recv(bytearray(1), 0)
+                is_finished = True
+            elif is_finished := self._failure is None:
+                for rank in range(1, comm.ranks):
+                    with self._catching():
+                        verdicts.send(b"1", rank)
+        return is_finished
 
     def _recover(self) -> None:
         while self._failure is not None:
             old = default_backend()._handle
             progress = _NO_STATE if self._snapshot_step is None else self._snapshot_step + 1
             abort_all_groups()
-            _cancelled_work.note_failures()
+            _cancelled_work.note_failures(self._replica)
             new, agreement = _recovery.shrink(old, progress)
             replace_default_group(new)
             failure, self._failure = self._failure, None
@@ -280,9 +411,6 @@ class FaultTolerant:
             root = agreement.newest if agreement.least < agreement.most else None
             with self._catching():
                 self._resume(root, is_stale=progress < agreement.most)
-        if not self._has_checked_samplers and dist.get_world_size() < self._max_ranks:
-            self._has_checked_samplers = True
-            _sampler.warn_of_distributed_samplers()
 
     def _resume(self, root: int | None, is_stale: bool) -> None:
         """Prepares a step on a new group. ``root`` broadcasts its state, if any rank needs it."""
@@ -293,9 +421,10 @@ class FaultTolerant:
         if root is not None:
             self._transfer(root, is_stale)
         originals = Ranks(dist.group.WORLD).gather(_default_group.has_joined()).count(0)
-        self._settings.regroup(originals)
         self._comparison.after_recovery(originals, root or 0)
         self._replica.use_default_group()
+        _distributed_sampler.follow_default_group()
+        _accelerate.follow_default_group(self._first_ranks)
         if self._on_recovery is not None:
             self._on_recovery()
 
@@ -306,14 +435,15 @@ class FaultTolerant:
         def own_state() -> Any:
             _replica_checks.check_parameters(self._replica)  # add_param_group may have added some
             step = None if self._is_past_snapshot else self._snapshot_step
-            job = step, self._max_ranks, is_native, _switch.is_adam_fused(), self._settings.save()
+            sizes = self._first_ranks, self._max_ranks
+            job = step, sizes, is_native, _switch.is_adam_fused(), self._settings.save()
             return job, self._state.save()
 
         received = _state_transfer.transfer(comm, root, is_receiver, own_state, self._replica)
         if not is_receiver:
             return
         job, state = received
-        step, max_ranks, job_is_native, is_adam_fused, settings = job
+        step, (self._first_ranks, self._max_ranks), job_is_native, is_adam_fused, settings = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"
             reject(f"the job uses the {wanted} backend: set HOCKET_TORCH_BACKEND={wanted}")
@@ -330,4 +460,4 @@ class FaultTolerant:
             )
         if step is not None:
             self._replica.snapshot()
-            self._snapshot_step, self._max_ranks, self._is_past_snapshot = step, max_ranks, False
+            self._snapshot_step, self._is_past_snapshot = step, False

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import array
 import hashlib
+import os
 import pickle
 import random
 import sys
@@ -38,6 +39,13 @@ def restore(states: dict[str, Any]) -> None:
             put(states[name])
 
 
+def _seed(name: str, value: int) -> None:
+    if name == "numpy":
+        sys.modules["numpy.random"].seed(value)
+    else:
+        (random.seed if name == "python" else torch.manual_seed)(value)
+
+
 def _digest(state: Any) -> int:
     data = pickle.dumps(state.tolist() if isinstance(state, torch.Tensor) else state)
     return 1 + int.from_bytes(hashlib.blake2b(data, digest_size=7).digest(), "little")
@@ -48,10 +56,12 @@ class SharedGenerators:
 
     def __init__(self) -> None:
         self._seeds = {name: _digest(state) for name, state in save().items()}
+        self._is_new = False
         self._shared: list[str] | None = None  # None: no two ranks of the job have compared theirs
 
     def compare(self, comm: Comm, is_new: bool) -> None:
-        """A collective. The seeds of a new rank do not count: it made them as rank 0 of 1."""
+        """A collective. The seeds of a new rank do not count: a member may have had its rank."""
+        self._is_new = is_new
         own = [0 if is_new else self._seeds.get(name, 1) for name in _NAMES]
         table = comm.all_gather(array.array("Q", own))
         columns = [[seed for seed in table[k :: len(own)] if seed] for k in range(len(own))]
@@ -67,3 +77,7 @@ class SharedGenerators:
             shared = [name for name, seed in seeds.items() if self._seeds.get(name) == seed]
         self._shared = shared
         restore({name: state for name, state in states.items() if name in shared})
+        if self._is_new:
+            self._is_new = False
+            for name in _generators().keys() - set(shared):
+                _seed(name, int.from_bytes(os.urandom(4), "little"))

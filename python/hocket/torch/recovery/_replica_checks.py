@@ -91,6 +91,17 @@ def check_parameters(replica: Replica) -> None:
         reject("an optimizer has parameters that are in no argument: pass each module it trains")
 
 
+def check_optimizer(replica: Replica, optimizer: Any) -> None:
+    """Call it before the optimizer's step."""
+    if not any(optimizer is known for known in replica.optimizers):
+        trained = (p for group in optimizer.param_groups for p in group["params"])
+        if not set(replica.parameters()).isdisjoint(trained):
+            reject(
+                f"this {type(optimizer).__name__} trains the model but is no argument, so a "
+                "recovery would lose its state: create it before the loop, and pass it"
+            )
+
+
 def check_replica(replica: Replica) -> None:
     if not replica.optimizers:
         reject("no argument is a torch.optim.Optimizer: pass the model and its optimizer")

@@ -3,13 +3,11 @@
 
 from __future__ import annotations
 
-import gc
-import warnings
 from collections.abc import Iterator, Sized
 
 import torch
 import torch.distributed as dist
-from torch.utils.data import DistributedSampler, Sampler
+from torch.utils.data import Sampler
 
 from ..._recovery import check_unsigned
 from .._errors import Invalid
@@ -24,7 +22,7 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
             ...
 
     Each sample appears once per epoch, on one rank. A last batch with fewer samples than the job
-    has ranks takes some from the batches before it. The order depends on ``seed`` and the epoch.
+    may have ranks takes some from those before it. The order depends on ``seed`` and the epoch.
     """
 
     def __init__(
@@ -83,7 +81,7 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
 
     def _seek(self, step: int, max_ranks: int) -> None:
         """Makes iterators begin at this step."""
-        self._check(max_ranks)
+        self._max_ranks = max_ranks
         self.epoch, self._first = divmod(step, len(self))
 
     def _positions(self, index: int) -> range:
@@ -91,18 +89,3 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
             return min(k * self.batch_size, self._used - (len(self) - k) * self._max_ranks)
 
         return range(begin(index), begin(index + 1))
-
-
-def warn_of_distributed_samplers() -> None:
-    """Call it when the number of ranks has changed. Each instance refers to its class."""
-    classes = [DistributedSampler]
-    for known in classes:
-        classes += known.__subclasses__()
-    samplers = (found for found in gc.get_referrers(*classes) if type(found) in classes)
-    if any(getattr(s, "num_replicas", None) not in (None, dist.get_world_size()) for s in samplers):
-        warnings.warn(
-            f"FaultTolerant: {dist.get_world_size()} ranks continue, but a DistributedSampler was "
-            "made for another number, so it skips or repeats samples: use "
-            "hocket.torch.ElasticBatchSampler and FaultTolerant.batches()",
-            stacklevel=2,
-        )

@@ -1,0 +1,110 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Makes each DistributedSampler follow the ranks for evaluation, and refuses it for training.
+
+An evaluation begins and ends within a step. Training keeps a position in the rank's share from step
+to step, which means nothing for another number of ranks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch.utils.data import DistributedSampler
+
+from ..._weak import WeakTable
+from .. import _patches
+from . import _instances
+from ._replica_checks import reject
+
+_dividing = WeakTable()  # the samplers that divide their data by the default group
+_drawn = WeakTable()  # those that may have given samples for training outside of a loop
+_stale = WeakTable()  # those that could not follow a change
+_is_evaluating: list[Callable[[], bool]] = []  # one for each running loop
+
+
+def _refuse(what: str) -> None:
+    reject(
+        f"{what} would skip or repeat samples after a change of ranks: train with "
+        "hocket.torch.ElasticBatchSampler and batches(), and iterate for evaluation under "
+        "torch.no_grad()"
+    )
+
+
+def check_use(what: str) -> None:
+    """Call it when samples are drawn from something that divides them among the ranks."""
+    if _is_evaluating and not _is_evaluating[-1]():
+        _refuse(what)
+
+
+def _can_follow(sampler: Any) -> bool:
+    """Another constructor may have derived anything from the rank."""
+    return type(sampler).__init__ is DistributedSampler.__init__
+
+
+def _refuse_subclass(sampler: Any) -> None:
+    reject(
+        f"{type(sampler).__name__} has its own constructor, so it cannot follow a change of ranks: "
+        "train with hocket.torch.ElasticBatchSampler, and create samplers for evaluation each time"
+    )
+
+
+def _add(sampler: Any) -> None:
+    if dist.is_initialized() and vars(sampler).get("num_replicas") == dist.get_world_size():
+        _dividing.add(sampler)
+
+
+class _Rank:
+    """Stands for the attribute, because the __iter__ of a subclass reads that too."""
+
+    def __set__(self, sampler: Any, rank: int) -> None:
+        vars(sampler)["rank"] = rank
+        _add(sampler)
+
+    def __get__(self, sampler: Any, _owner: object = None) -> Any:
+        if sampler is None or "rank" not in vars(sampler):
+            raise AttributeError("rank")
+        if _patches.locals_of("sampler", 4):
+            if sampler in _dividing or sampler.num_replicas > 1:
+                check_use(f"a {type(sampler).__name__}")
+            if sampler in _stale:
+                _refuse_subclass(sampler)
+            if not _is_evaluating and torch.is_grad_enabled():
+                _drawn.add(sampler)
+        return vars(sampler)["rank"]
+
+
+@functools.cache
+def install() -> None:
+    """Call it with the first group: a set-up may draw the samples that the loop trains on."""
+    DistributedSampler.rank = _Rank()
+
+
+@contextlib.contextmanager
+def watching(is_evaluating: Callable[[], bool], known: object) -> Iterator[None]:
+    for sampler in _instances.find(lambda kind: issubclass(kind, DistributedSampler), known):
+        _add(sampler)
+    for sampler in _dividing:
+        if sampler in _drawn:
+            _refuse(f"a {type(sampler).__name__} that the set-up has iterated over")
+        if not _can_follow(sampler):
+            _refuse_subclass(sampler)
+    _is_evaluating.append(is_evaluating)
+    try:
+        yield
+    finally:
+        _is_evaluating.remove(is_evaluating)
+
+
+def follow_default_group() -> None:
+    for s in _dividing:
+        if _can_follow(s):
+            epoch = s.epoch
+            s.__init__(s.dataset, shuffle=s.shuffle, seed=s.seed, drop_last=s.drop_last)
+            s.epoch = epoch
+        else:
+            _stale.add(s)
