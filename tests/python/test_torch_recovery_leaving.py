@@ -53,7 +53,8 @@ def leaving(rank, ranks, place, notices, kind):
                     notice()
                 is_update = kind != "accumulation" or step % 2
                 with contextlib.nullcontext() if is_update else model.no_sync():
-                    (model(training.shard(batch(step))).square().mean() * training.weight).backward()
+                    loss = model(training.shard(batch(step))).square().mean()
+                    (loss * training.weight).backward()
                 if is_update:
                     optimizer.step()
                     optimizer.zero_grad()

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """FaultTolerant: snapshots, transfers, their verification, the sampler and local SGD."""
 
-import functools
 import gc
 import multiprocessing
 import random
@@ -311,18 +310,18 @@ def with_distributed_sampler(rank, ranks, place):
         def __iter__(self):
             return reversed(range(self.rank, 8, self.num_replicas))
 
-    class Cached(DistributedSampler):
+    class Cached(Reversed):
         def __init__(self):
             super().__init__(range(8))
 
     for kind in (DistributedSampler, Reversed):
         sampler = kind(range(8))
-        refuses("would skip or repeat", functools.partial(list, DataLoader(range(8), 2, False, sampler)))
+        refuses("would skip or repeat", iter(DataLoader(range(8), 2, False, sampler)).__next__)
         refuses("would skip or repeat", lambda kind=kind: list(kind(range(8))))
         list(sampler)
         refuses("that the set-up has iterated over")
     sampler = Cached()
-    refuses("Cached has its own constructor")
+    refuses("Cached computes its own share")
     del sampler
     gc.collect()
     refuses("create it before the loop", lambda: torch.optim.lr_scheduler.StepLR(optimizer, 1))
@@ -335,6 +334,11 @@ def test_samplers_and_schedulers_that_cannot_be_restored_are_refused(tmp_path):
     run(2, tmp_path, with_distributed_sampler)
 
 
+class Ordered(DistributedSampler):
+    def __init__(self):
+        super().__init__(range(12), shuffle=False)
+
+
 def fine_tuning(rank, processes, place, port, ranks):
     """Passes no scheduler, unfreezes the bias for a while, and evaluates in each step."""
     init(rank, ranks, place, port, processes - ranks)
@@ -344,7 +348,7 @@ def fine_tuning(rank, processes, place, port, ranks):
     lr = torch.optim.lr_scheduler
     phases = [lr.ExponentialLR(optimizer, gamma) for gamma in (0.9, 0.5)]
     scheduler = lr.SequentialLR(optimizer, phases, [4])
-    sampler, whole = DistributedSampler(range(12)), DistributedSampler(range(12), 1, 0)
+    sampler, whole = Ordered(), DistributedSampler(range(12), 1, 0)
     gc.freeze()
     training = FaultTolerant(model, optimizer, snapshot_every=2)
     await_set_up(rank, place)

@@ -44,7 +44,7 @@ def adopt(optimizers: list[Any], first_ranks: int) -> list[Any]:
         return []
     _first_ranks = first_ranks
     _install(accelerate)
-    found = _instances.find(lambda kind: issubclass(kind, accelerate.Accelerator), optimizers[0])
+    found = _instances.find(lambda kind: issubclass(kind, accelerate.Accelerator), accelerate)
     for accelerator in found:
         _accelerators.add(accelerator)
     owners = (
@@ -57,22 +57,28 @@ def adopt(optimizers: list[Any], first_ranks: int) -> list[Any]:
 @functools.cache
 def _install(accelerate: Any) -> None:
     scheduler, loader = accelerate.scheduler.AcceleratedScheduler, accelerate.data_loader
-    scheduler.step = _with_first_size(scheduler.step, accelerate.state.AcceleratorState)
+    scheduler.step = _with_first_size(scheduler.step, accelerate)
     adapter = loader.DataLoaderAdapter
     adapter._update_state_dict = _checking(adapter._update_state_dict)  # it runs for each batch
 
 
-def _with_first_size(original: Callable[..., None], state_class: Any) -> Callable[..., None]:
+def _update(accelerate: Any, **values: int) -> None:
+    for owner in (accelerate.PartialState, accelerate.state.AcceleratorState):
+        if owner._shared_state:
+            owner._shared_state.update(values)
+
+
+def _with_first_size(original: Callable[..., None], accelerate: Any) -> Callable[..., None]:
     """It steps once for each process, but the global batch does not change with their number."""
 
     @functools.wraps(original)
     def step(*arguments: Any, **keywords: Any) -> None:
-        state = state_class()
-        ranks, state.num_processes = state.num_processes, _first_ranks
+        ranks = accelerate.PartialState().num_processes
+        _update(accelerate, num_processes=_first_ranks)
         try:
             original(*arguments, **keywords)
         finally:
-            state.num_processes = ranks
+            _update(accelerate, num_processes=ranks)
 
     return step
 
@@ -110,13 +116,12 @@ def follow_default_group(first_ranks: int) -> None:
         return
     _first_ranks, handle = first_ranks, default_backend()._handle
     hosts = [handle.lib.hold.hk_tool_host_of(handle.at, rank) for rank in range(handle.rank + 1)]
-    for owner in (accelerate.PartialState, accelerate.state.AcceleratorState):
-        if owner._shared_state:
-            owner._shared_state.update(
-                num_processes=handle.ranks,
-                process_index=handle.rank,
-                local_process_index=hosts.count(hosts[-1]) - 1,
-            )
+    _update(
+        accelerate,
+        num_processes=handle.ranks,
+        process_index=handle.rank,
+        local_process_index=hosts.count(hosts[-1]) - 1,
+    )
     for loader in (x for a in _accelerators for x in getattr(a, "_dataloaders", ())):
         _divide_again(loader, accelerate.data_loader, handle.ranks, handle.rank)
     if accelerate.state.GradientState._shared_state:  # a failure may have interrupted a loader

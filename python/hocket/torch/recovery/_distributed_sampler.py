@@ -42,14 +42,19 @@ def check_use(what: str) -> None:
 
 
 def _can_follow(sampler: Any) -> bool:
-    """Another constructor may have derived anything from the rank."""
-    return type(sampler).__init__ is DistributedSampler.__init__
+    """A constructor may have derived anything from the rank, for its own __iter__."""
+    kind, base = type(sampler), DistributedSampler
+    if kind.__init__ is base.__init__:
+        return True
+    if (kind.__iter__, kind.__len__) != (base.__iter__, base.__len__):
+        return False
+    return bool(sampler.total_size == sampler.num_samples * sampler.num_replicas)
 
 
 def _refuse_subclass(sampler: Any) -> None:
     reject(
-        f"{type(sampler).__name__} has its own constructor, so it cannot follow a change of ranks: "
-        "train with hocket.torch.ElasticBatchSampler, and create samplers for evaluation each time"
+        f"{type(sampler).__name__} computes its own share, so it cannot follow a change of ranks: "
+        "train with hocket.torch.ElasticBatchSampler, and create it anew for each evaluation"
     )
 
 
@@ -69,7 +74,7 @@ class _Rank:
         if sampler is None or "rank" not in vars(sampler):
             raise AttributeError("rank")
         if _patches.locals_of("sampler", 4):
-            if sampler in _dividing or sampler.num_replicas > 1:
+            if sampler in _dividing or vars(sampler).get("num_replicas", 1) != 1:
                 check_use(f"a {type(sampler).__name__}")
             if sampler in _stale:
                 _refuse_subclass(sampler)
@@ -104,7 +109,7 @@ def follow_default_group() -> None:
     for s in _dividing:
         if _can_follow(s):
             epoch = s.epoch
-            s.__init__(s.dataset, shuffle=s.shuffle, seed=s.seed, drop_last=s.drop_last)
+            DistributedSampler.__init__(s, s.dataset, None, None, s.shuffle, s.seed, s.drop_last)
             s.epoch = epoch
         else:
             _stale.add(s)

@@ -323,8 +323,8 @@ class FaultTolerant:
     def _end_step(self, step: int) -> None:
         replica, is_last = self._replica, step == self._stop - 1
         # All ranks must decide alike, so this does not depend on the values of gradients.
-        accumulates = not self._has_updated and any(m in _unsynchronized for m in replica.ddp_models)
-        if not is_last and (accumulates or replica.is_in_interval()):
+        is_local = any(model in _unsynchronized for model in replica.ddp_models)
+        if not is_last and ((is_local and not self._has_updated) or replica.is_in_interval()):
             return
         for outer in replica.local_sgd if is_last else ():
             outer.finish()

@@ -4,17 +4,19 @@
 from __future__ import annotations
 
 import gc
+import itertools
 from collections.abc import Callable
 from typing import Any
 
 
 def find(is_wanted: Callable[[type], bool], known: object) -> list[Any]:
-    """Returns the instances of the wanted classes. ``known`` is an object of the program."""
+    """Returns the instances of the wanted classes. None is older than ``known``."""
     objects = gc.get_objects()
     if gc.get_freeze_count() and id(known) not in map(id, objects):  # gc.freeze() hides them
         gc.unfreeze()
         objects = gc.get_objects()
         gc.freeze()
-    classes = {id(kind): kind for kind in map(type, objects)}
-    wanted = {key for key, kind in classes.items() if is_wanted(kind)}
-    return [value for value in objects if id(type(value)) in wanted]
+    kinds = list(map(type, objects))
+    keys = list(map(id, kinds))  # a class need not be hashable
+    wanted = {key for key, kind in dict(zip(keys, kinds)).items() if is_wanted(kind)}
+    return list(itertools.compress(objects, map(wanted.__contains__, keys)))
