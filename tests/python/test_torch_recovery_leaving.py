@@ -32,6 +32,8 @@ def notice():
 
 def leaving(rank, ranks, place, notices, kind):
     """``notices`` has a step for some ranks. Returns the steps that ran, and how the loop ended."""
+    if kind == "hosts":
+        os.environ["HOCKET_HOST_KEY"] = f"host{rank}"
     start(rank, ranks, place)
     calls, steps = [], []
     signal.signal(signal.SIGTERM, handler := lambda *_: calls.append(1))
@@ -76,14 +78,22 @@ def leaving(rank, ranks, place, notices, kind):
     "notices, kind, counts",
     [
         ({0: 1}, "plain", [2, 8, 8]),
-        ({0: 2, 2: 2}, "plain", [3, 8, 3]),
+        ({0: 2, 2: 2}, "hosts", [3, 8, 3]),
         ({0: 2, 1: 2, 2: 3}, "plain", [3, 3, 4]),
         ({0: 7}, "plain", [8, 8, 8]),
         ({1: 0, 0: "recovery"}, "plain", [2, 1, 8]),
         ({1: 2}, "accumulation", [8, 4, 8]),
         ({0: 3}, "local", [6, 8, 8]),
     ],
-    ids=["one", "two", "all", "last step", "in a recovery", "accumulation", "local SGD"],
+    ids=[
+        "one",
+        "two of three hosts",
+        "all",
+        "last step",
+        "in a recovery",
+        "accumulation",
+        "local SGD",
+    ],
 )
 def test_a_rank_leaves_after_its_step(tmp_path, notices, kind, counts):
     (tmp_path / "alone").mkdir()
@@ -166,20 +176,23 @@ def test_a_notice_may_kill_the_workers_of_a_loader(tmp_path, in_batches):
 
 def finishing(rank, ranks, place, port, victim, moment):
     """The victim dies before its n-th barrier or message. The last rank is late for each."""
+    if moment < 4:  # between two messages, the last rank has a quorum only on one host
+        os.environ["HOCKET_HOST_KEY"] = f"host{rank}"
     init(rank, ranks, place, port)
     model, optimizer = with_sgd(DistributedDataParallel(linear()))
     training, calls = FaultTolerant(model, optimizer), []
 
     def disturbed(original):
-        def call(comm, *arguments):
+        def call(comm, *arguments, **keywords):
             calls.append(original)
             if (rank, len(calls)) == (victim, moment):
                 die()
-            original(comm, *arguments)
+            result = original(comm, *arguments, **keywords)
             if rank == ranks - 1 and len(calls) == 2:  # as if the death had overtaken the result
                 time.sleep(0.1)
                 comm.abort()
                 original(comm)
+            return result
 
         return call
 
@@ -189,6 +202,8 @@ def finishing(rank, ranks, place, port, victim, moment):
     for step in training.steps(1):
         with training:
             update(model, optimizer, training, step)
+            end = time.monotonic() + 20
+    assert time.monotonic() < end, "a rank has waited for the timeout"
     result = dist.get_rank(), weights(model)
     dist.destroy_process_group()
     return result

@@ -377,21 +377,41 @@ class FaultTolerant:
         rank in a message that the death of a third cannot stop. If it finishes, no other rank
         recovers and becomes a second rank 0.
         """
-        comm, is_finished = Comm(default_backend()._handle), False
-        with self._catching(), comm.group(range(comm.ranks), _VERDICT_TAG) as verdicts:
+        comm = Comm(default_backend()._handle)
+        with self._catching():
+            verdicts = comm.group(range(comm.ranks), _VERDICT_TAG)
+        if self._failure is not None:
+            return False
+        try:
             verdicts._handle.set_peer_scope(True)
-            self._comparison.after_loop()
-            comm.barrier()  # now rank 0 has `verdicts`, and destroys it if it fails
+            is_awaited = False
             with self._catching():
-                comm.barrier()  # now all ranks will wait for the verdict
-            if comm.rank:
-                verdicts.recv(bytearray(1), 0)
-                is_finished = True
-            elif is_finished := self._failure is None:
-                for rank in range(1, comm.ranks):
-                    with self._catching():
-                        verdicts.send(b"1", rank)
-        return is_finished
+                self._comparison.after_loop()
+                comm.barrier()  # now rank 0 will send a verdict
+                is_awaited = True
+                comm.barrier()  # now all ranks will wait for it
+            verdict = bytearray([not comm.rank and self._failure is None])
+            if not comm.rank:
+                self._send_verdict(verdicts, verdict)
+            elif is_awaited:
+                with self._catching():
+                    verdicts.recv(answer := bytearray(1), 0)
+                    verdict = answer
+            if not verdict[0]:
+                self._failure = self._failure or _errors.Aborted("rank 0 has begun a recovery")
+                self._recover()
+            return bool(verdict[0])
+        finally:
+            verdicts._handle.destroy(0.0, deliver=False)
+
+    def _send_verdict(self, verdicts: Comm, verdict: bytearray) -> None:
+        sends = []
+        for rank in range(1, verdicts.ranks):
+            with self._catching():
+                sends.append(verdicts.send(verdict, rank, async_op=True))
+        for send in sends if verdict[0] else ():  # after a failure, not all ranks receive it
+            with self._catching():
+                send.wait()
 
     def _recover(self) -> None:
         while self._failure is not None:
