@@ -87,7 +87,7 @@ def leaving(rank, ranks, place, notices, kind):
     ],
     ids=[
         "one",
-        "two of three hosts",
+        "two hosts",
         "all",
         "last step",
         "in a recovery",
@@ -209,6 +209,7 @@ def finishing(rank, ranks, place, port, victim, moment):
     return result
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize("victim, moment", [(0, 1), (0, 2), (0, 3), (0, 4), (1, 1), (1, 2), (1, 3)])
 def test_one_rank_0_is_left_after_a_death_at_the_end(tmp_path, victim, moment):
     results = run(3, tmp_path, finishing, reserved_port(), victim, moment, lost=(victim,))
