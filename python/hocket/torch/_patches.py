@@ -20,6 +20,7 @@ _DDP = "torch.nn.parallel:DistributedDataParallel"
 _FSDP = "torch.distributed.fsdp._fully_shard._fsdp_collectives"
 _FSDP_LAYER = "torch.distributed.fsdp._fully_shard._fsdp_param_group:FSDPParamGroup"
 _FSDP_STATE = "torch.distributed.fsdp._fully_shard._fsdp_state:FSDPState"
+_SAMPLER = "torch.utils.data.distributed:DistributedSampler"
 _SCHEDULERS = "torch.optim.lr_scheduler"
 Needs = dict[str, tuple[str, ...]]  # "MODULE:ATTRIBUTE", and for a function some of its variables
 
@@ -83,6 +84,10 @@ PATCHES = {
     "callbacks": Patch(
         ("torch._C:Future.then", "torch._C:Future.add_done_callback"),
         "A backend cannot see when a callback is attached, or that it is called from one.",
+    ),
+    "sampler_rank": Patch(
+        (f"{_SAMPLER}.__getattribute__", f"{_SAMPLER}.__setattr__"),
+        "FaultTolerant must know who has drawn samples, and a subclass has its own __iter__.",
     ),
     # With the first native backend.
     "group_name": Patch(
@@ -179,7 +184,6 @@ PATCHES = {
     ),
 }
 
-# recovery/_distributed_sampler.py also adds the attribute DistributedSampler.rank.
 # extension/native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
 
 FRAMES = {
@@ -199,7 +203,7 @@ FRAMES = {
         "In the set-up of a joining process, only this rank's objects can be the result.",
     ),
     "sampler": Frame(
-        "torch.utils.data.distributed:DistributedSampler.__iter__",
+        f"{_SAMPLER}.__iter__",
         ("self",),
         "A subclass may draw samples without calling this method, in one of the same name.",
     ),

@@ -63,30 +63,30 @@ def _add(sampler: Any) -> None:
         _dividing.add(sampler)
 
 
-class _Rank:
-    """Stands for the attribute, because the __iter__ of a subclass reads that too."""
+def _note_draw(sampler: Any) -> None:
+    if sampler in _dividing or vars(sampler).get("num_replicas", 1) != 1:
+        check_use(f"a {type(sampler).__name__}")
+    if sampler in _stale:
+        _refuse_subclass(sampler)
+    if not _is_evaluating and torch.is_grad_enabled():
+        _drawn.add(sampler)
 
-    def __set__(self, sampler: Any, rank: int) -> None:
-        vars(sampler)["rank"] = rank
-        _add(sampler)
 
-    def __get__(self, sampler: Any, _owner: object = None) -> Any:
-        if sampler is None or "rank" not in vars(sampler):
-            raise AttributeError("rank")
-        if _patches.locals_of("sampler", 4):
-            if sampler in _dividing or vars(sampler).get("num_replicas", 1) != 1:
-                check_use(f"a {type(sampler).__name__}")
-            if sampler in _stale:
-                _refuse_subclass(sampler)
-            if not _is_evaluating and torch.is_grad_enabled():
-                _drawn.add(sampler)
-        return vars(sampler)["rank"]
+def _watching_rank(original: Callable[..., Any], method: str) -> Callable[..., Any]:
+    def access(sampler: Any, name: str, *value: Any) -> Any:
+        if name == "rank" and method == "__setattr__":
+            _add(sampler)
+        elif name == "rank" and _patches.locals_of("sampler", 4):
+            _note_draw(sampler)
+        return original(sampler, name, *value)
+
+    return access
 
 
 @functools.cache
 def install() -> None:
     """Call it with the first group: a set-up may draw the samples that the loop trains on."""
-    DistributedSampler.rank = _Rank()
+    _patches.apply("sampler_rank", _watching_rank)
 
 
 @contextlib.contextmanager
