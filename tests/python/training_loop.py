@@ -314,7 +314,7 @@ class CarelessLoop(Loop):
                 group["lr"] = self.rate * self.ranks / (3 + self.step)
             if self.has("rank_dependent_rate") and is_late:
                 group["lr"] = self.rate / (1 + self.rank)
-        if self.has("scaled_clipping") and is_late:
+        if self.has("scaled_clipping") and self.step >= STEPS:
             nn.utils.clip_grad_norm_(self.net.parameters(), 1e-3 * self.ranks)
         is_hit = self.step == self.bad_step and dist.get_rank() == self.step % 3
         if not (self.has("update_skipped_by_one") and is_hit):
