@@ -86,7 +86,7 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
 
 def _install_hooks() -> None:
     _step_trace.install()
-    _distributed_sampler.install()
+    _distributed_sampler.watch_set_up()
     optimize_by_variable()  # the program may have set it after importing torch
     compress_by_variable()
 

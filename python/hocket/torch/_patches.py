@@ -80,14 +80,15 @@ PATCHES = {
         (f"{_SCHEDULERS}:LRScheduler.__init__", f"{_SCHEDULERS}:ReduceLROnPlateau.__init__"),
         "An optimizer does not know its schedulers.",
     ),
+    # With that, or with the first group of a job that can recover.
+    "sampler_rank": Patch(
+        (f"{_SAMPLER}.__getattribute__", f"{_SAMPLER}.__setattr__"),
+        "FaultTolerant must know who has drawn samples, and a subclass has its own __iter__.",
+    ),
     # With the first group.
     "callbacks": Patch(
         ("torch._C:Future.then", "torch._C:Future.add_done_callback"),
         "A backend cannot see when a callback is attached, or that it is called from one.",
-    ),
-    "sampler_rank": Patch(
-        (f"{_SAMPLER}.__getattribute__", f"{_SAMPLER}.__setattr__"),
-        "FaultTolerant must know who has drawn samples, and a subclass has its own __iter__.",
     ),
     # With the first native backend.
     "group_name": Patch(

@@ -147,8 +147,7 @@ def _start(backend: str, rank: int) -> None:
     _read_variable(rank)
     if _requested and (line := _install(backend)) != _last_report:
         _last_report = line
-        # A respawned process is rank 0 until it has joined.
-        if rank == 0 and not any(map(_values.is_on, ("HOCKET_QUIET", "HOCKET_JOIN"))):
+        if rank == 0 and not _values.is_on("HOCKET_QUIET"):
             report(line)
 
 

@@ -16,6 +16,7 @@ import torch
 import torch.distributed as dist
 from torch.utils.data import DistributedSampler
 
+from ... import _values
 from ..._weak import WeakTable
 from .. import _patches
 from . import _instances
@@ -24,6 +25,7 @@ from ._replica_checks import reject
 _dividing = WeakTable()  # the samplers that divide their data by the default group
 _drawn = WeakTable()  # those that may have given samples for training outside of a loop
 _stale = WeakTable()  # those that could not follow a change
+_unobserved = WeakTable()  # those whose only use, if any, came before the wrapper
 _is_evaluating: list[Callable[[], bool]] = []  # one for each running loop
 
 
@@ -66,6 +68,7 @@ def _add(sampler: Any) -> None:
 def _note_draw(sampler: Any) -> None:
     if sampler in _dividing or vars(sampler).get("num_replicas", 1) != 1:
         check_use(f"a {type(sampler).__name__}")
+    _unobserved.discard(sampler)
     if sampler in _stale:
         _refuse_subclass(sampler)
     if not _is_evaluating and torch.is_grad_enabled():
@@ -84,15 +87,23 @@ def _watching_rank(original: Callable[..., Any], method: str) -> Callable[..., A
 
 
 @functools.cache
-def install() -> None:
-    """Call it with the first group: a set-up may draw the samples that the loop trains on."""
+def _install() -> None:
     _patches.apply("sampler_rank", _watching_rank)
+
+
+def watch_set_up() -> None:
+    """A set-up may draw the samples that the loop trains on. Other jobs get no wrapper."""
+    if any(map(_values.getenv, ("HOCKET_HEARTBEAT_TIMEOUT", "HOCKET_JOIN_DIR"))):
+        _install()
 
 
 @contextlib.contextmanager
 def watching(is_evaluating: Callable[[], bool], known: object) -> Iterator[None]:
     for sampler in _instances.find(lambda kind: issubclass(kind, DistributedSampler), known):
+        if sampler not in _dividing:
+            _unobserved.add(sampler)
         _add(sampler)
+    _install()
     for sampler in _dividing:
         if sampler in _drawn:
             _refuse(f"a {type(sampler).__name__} that the set-up has iterated over")
@@ -107,6 +118,12 @@ def watching(is_evaluating: Callable[[], bool], known: object) -> Iterator[None]
 
 def follow_default_group() -> None:
     for s in _dividing:
+        if s in _unobserved:
+            reject(
+                f"the set-up may have drawn training samples from a {type(s).__name__}: train with "
+                "hocket.torch.ElasticBatchSampler. If it only serves evaluation, start the job "
+                "with `hocket run --min-ranks`, or set HOCKET_HEARTBEAT_TIMEOUT"
+            )
         if _can_follow(s):
             epoch = s.epoch
             DistributedSampler.__init__(s, s.dataset, None, None, s.shuffle, s.seed, s.drop_last)

@@ -449,7 +449,7 @@ class FaultTolerant:
             self._on_recovery()
 
     def _transfer(self, root: int, is_receiver: bool) -> None:
-        """Loads nothing until all has arrived, as the root may die during the broadcast."""
+        """If the root dies meanwhile, the receivers return to their snapshots."""
         comm, is_native = Comm(default_backend()._handle), default_backend().is_native
 
         def own_state() -> Any:
@@ -459,7 +459,9 @@ class FaultTolerant:
             job = step, sizes, is_native, _switch.is_adam_fused(), self._settings.save()
             return job, self._state.save()
 
-        received = _state_transfer.transfer(comm, root, is_receiver, own_state, self._replica)
+        received = _state_transfer.transfer(
+            comm, root, is_receiver, own_state, self._replica, not self._is_past_snapshot
+        )
         if not is_receiver:
             return
         job, state = received

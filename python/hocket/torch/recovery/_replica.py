@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import contextlib
 import copy
-import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
@@ -91,7 +90,6 @@ class Replica:
         }
         self._with_state_dict = list(filter(_has_own_state_dict, objects))
         self._snapshot: Snapshot | None = None
-        self._unknown_optimizers = WeakTable()
         self._is_updated = False  # an optimizer has made a step since the snapshot
         self.has_local_updates = False  # one has used gradients from no_sync, as local SGD does
 
@@ -143,15 +141,6 @@ class Replica:
             self._is_updated = True
             if not self.local_sgd:
                 self.has_local_updates |= any(trains(optimizer, m) for m in _unsynchronized)
-        elif optimizer not in self._unknown_optimizers:
-            self._unknown_optimizers.add(optimizer)
-            trained = (p for group in optimizer.param_groups for p in group["params"])
-            if not set(self.parameters()).isdisjoint(trained):
-                warnings.warn(
-                    f"FaultTolerant: this {type(optimizer).__name__} trains the model but is no "
-                    "argument, so a recovery loses its state: pass it to the constructor",
-                    stacklevel=3,
-                )
 
     def is_in_interval(self) -> bool:
         """Returns whether local SGD has made steps since its last synchronization."""

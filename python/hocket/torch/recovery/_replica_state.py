@@ -122,8 +122,7 @@ class ReplicaState:
         for other in replica.local_sgd or (replica.others if with_others else []):
             if not isinstance(other, WireState):
                 for path, value in leaves(other.state_dict()):
-                    if "._last_lr" not in path:  # a replacement's scheduler may be overridden
-                        yield f"{path[1:]} of {labels[id(other)]}", value
+                    yield f"{path[1:]} of {labels[id(other)]}", value
 
 
 def hyperparameters(group: dict[str, Any]) -> dict[str, Any]:
