@@ -28,6 +28,10 @@ class Notice:
     def _handle(self, number: int, frame: FrameType | None) -> None:
         """The program's handler runs at once, but an exit that it asks for waits too."""
         self.exit = self.exit or SystemExit(128 + number)
+        # A launcher signals a DataLoader's workers too. PyTorch's SIGCHLD handler would then raise
+        # at any line, such as in an update. The DataLoader still raises when it lacks a batch.
+        if getattr(signal.getsignal(signal.SIGCHLD), "__module__", "").startswith("torch.utils"):
+            signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         try:
             if callable(self._previous):
                 self._previous(number, frame)
