@@ -29,6 +29,7 @@ from .recovery._fault_tolerant import FaultTolerant
 from .recovery._sampler import ElasticBatchSampler
 from .replacement._replace import VARIABLE, install, original, replace
 from .replacement._standalone import create_group
+from .trainers._entry import checkpoint_on_failure
 from .training._gradient_wire import compress_by_variable
 from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from .training._local_sgd import LocalSGD
@@ -43,6 +44,7 @@ __all__ = [
     "Options",
     "WireState",
     "check_replicas",
+    "checkpoint_on_failure",
     "create_group",
     "empty",
     "empty_like",

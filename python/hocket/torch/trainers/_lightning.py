@@ -1,0 +1,201 @@
+# SPDX-License-Identifier: Apache-2.0
+"""checkpoint_on_failure for the Trainer of lightning.pytorch and pytorch_lightning."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import inspect
+import os
+import signal
+import threading
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from . import _record
+from ._record import Checkpoint
+from ._run import Run, reject, reject_sharding
+
+
+def _checkpoint_io(trainer: Any) -> Any:
+    plugin = trainer.strategy.checkpoint_io
+    return getattr(plugin, "checkpoint_io", plugin)  # AsyncCheckpointIO wraps another
+
+
+class _FitRun(Run):
+    """The loops' counters advance before a batch has run, so a checkpoint gets earlier ones."""
+
+    def __init__(self, trainer: Any, package: Any, model: Any, requested: object) -> None:
+        super().__init__(str(trainer.default_root_dir), model, requested)
+        self._trainer, self._package = trainer, package
+        self._loops: dict[str, Any] | None = None  # those of the last whole step
+        self._is_validation_due = self._is_validating = False
+        plugin = _checkpoint_io(trainer)
+        self._save_file = plugin.save_checkpoint
+        plugin.save_checkpoint = self._save_periodic
+        self._hooks.callback(delattr, plugin, "save_checkpoint")
+
+    def __enter__(self) -> None:
+        run, trainer = self, self._trainer
+
+        class CheckpointOnFailure(self._package.Callback):  # type: ignore[misc,name-defined]
+            def on_fit_start(self, *_: object) -> None:
+                run._on_fit_start()
+
+            def on_train_start(self, *_: object) -> None:
+                run._on_train_start()
+
+            def on_train_batch_start(self, _t: Any, _m: Any, _batch: Any, batch_idx: int) -> None:
+                run._on_batch_start(batch_idx)
+
+            def on_train_batch_end(self, *_: object) -> None:
+                run._on_batch_end()
+
+            def on_validation_epoch_start(self, *_: object) -> None:
+                run._is_validating = True
+
+            def on_validation_batch_start(self, *_: object) -> None:
+                run.poll()
+
+            def on_validation_epoch_end(self, *_: object) -> None:
+                run._is_validating = False
+
+            def on_exception(self, _trainer: Any, _module: Any, exception: BaseException) -> None:
+                run.on_error(exception)
+
+        # First, because another callback may fail in a collective or save on an exception.
+        trainer.callbacks.insert(0, callback := CheckpointOnFailure())
+        self._hooks.callback(lambda: trainer.callbacks.remove(callback))
+
+    def _on_fit_start(self) -> None:
+        trainer, model = self._trainer, self._trainer.lightning_module
+        self.start(trainer.model, trainer.optimizers)
+        self._sigterm_handler = signal.getsignal(signal.SIGTERM)
+        is_lbfgs = any(isinstance(o, torch.optim.LBFGS) for o in trainer.optimizers)
+        if is_lbfgs or not model.automatic_optimization:
+            schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
+            self.copy_each_step([model, *trainer.optimizers, *schedulers])
+        if self.record.resumed and self.record.resumed.is_final:
+            trainer.should_stop = True
+
+    def _on_train_start(self) -> None:
+        # Lightning's handler starts a broadcast, between any two collectives of its rank.
+        if threading.current_thread() is threading.main_thread():
+            signal.signal(signal.SIGTERM, self._sigterm_handler)
+        self.step = self._trainer.global_step
+        if self.record.resumed and self._trainer.fit_loop.restarted_mid_epoch:
+            self._skip_batches(self.record.resumed.ranks)
+
+    def _skip_batches(self, previous_ranks: int) -> None:
+        """Lightning would end the epoch with its first batches, a second time."""
+        trainer, loop = self._trainer, self._trainer.fit_loop
+        progress, fetcher = loop.epoch_loop.batch_progress, loop._data_fetcher
+        if progress.is_last_batch and loop.epoch_loop.restarted_on_train_batch_end:
+            return  # the next epoch begins
+        loaders = loop._combined_loader.flattened
+        if any(hasattr(loader, "load_state_dict") for loader in loaders):
+            return
+        done, current = progress.current.processed, progress.current
+        if previous_ranks != self.ranks and fetcher.length is not None:
+            done = min(done * previous_ranks // self.ranks, fetcher.length - 1)
+            done -= done % trainer.accumulate_grad_batches
+            done = fetcher.length if progress.is_last_batch else done
+            current.increment_by(done - current.processed)
+        for loader in loaders:
+            self._package.loops.fit_loop._set_sampler_epoch(loader, trainer.current_epoch)
+        iter(fetcher)
+        for _ in range(done):
+            next(fetcher, None)
+        fetcher.fetched -= done  # the loop adds them again
+
+    def _note_loops(self, batch_counter: str, change: int) -> dict[str, Any]:
+        loops: dict[str, Any] = copy.deepcopy(self._trainer.fit_loop.state_dict())
+        for span in "total", "current":
+            loops["epoch_loop.batch_progress"][span][batch_counter] += change
+        self._loops = loops
+        return loops
+
+    def _on_batch_start(self, index: int) -> None:
+        self._is_validation_due = False
+        if index == 0 or self._loops is None:
+            loops = self._note_loops("ready", -1)
+            loops["epoch_loop.batch_progress"]["is_last_batch"] = False
+            loops["state_dict"].pop("combined_loader", None)  # it has fetched this batch
+        self.begin_step()
+
+    def _on_batch_end(self) -> None:
+        if self._trainer.global_step != self.step:
+            self._note_loops("completed", 1)["epoch_loop.state_dict"]["_batches_that_stepped"] += 1
+            self._is_validation_due = True
+            self.end_step(self._trainer.global_step)
+
+    def _save_periodic(self, checkpoint: Any, path: Any, *arguments: Any, **options: Any) -> None:
+        if "://" in str(path):
+            self._save_file(checkpoint, path, *arguments, **options)
+            return
+        file = Path(path).absolute()
+        _record.write_whole(file, lambda p: self._save_file(checkpoint, p, *arguments, **options))
+        if self._has_begun and self.rank == 0 and "optimizer_states" in checkpoint:
+            self.record.add(Checkpoint(str(file), checkpoint["global_step"], self.ranks))
+
+    def save(self, is_writer: bool) -> Checkpoint | None:
+        trainer = self._trainer
+        if self._is_validating:  # these callbacks have put their average into the model
+            self._is_validating = False
+            for callback in trainer.callbacks:
+                if isinstance(callback, getattr(self._package.callbacks, "WeightAveraging", ())):
+                    callback.on_validation_epoch_end(trainer, trainer.lightning_module)
+        # Trainer.save_checkpoint() would write on the first rank 0 only.
+        content = trainer._checkpoint_connector.dump_checkpoint(weights_only=False)
+        if not is_writer:
+            return None
+        if not self.is_final:
+            assert self._loops is not None
+            content["loops"]["fit_loop"], content["global_step"] = self._loops, self.step
+            # Lightning repeats a validation only if one of its batches was in progress.
+            validation = self._loops["epoch_loop.val_loop.batch_progress"]
+            done = validation["total"]["completed"]
+            started = done + self._is_validation_due
+            validation["total"].update(ready=started, started=started, processed=done)
+            validation["current"] = dict.fromkeys(validation["current"], 0)
+        file = self.record.folder / f"step-{content['global_step']}.ckpt"
+        _record.write_whole(file, lambda partial: self._save_file(content, partial))
+        return Checkpoint(str(file), content["global_step"], self.ranks, True, self.is_final)
+
+
+def _follow_torchrun(strategy: Any) -> None:
+    """Lightning refuses a num_nodes that is not the current number of hosts."""
+    if "TORCHELASTIC_RUN_ID" in os.environ:
+        strategy.num_nodes = max(int(os.environ["WORLD_SIZE"]) // strategy.num_processes, 1)
+        strategy._configure_launcher()
+
+
+def protect(trainer: Any, package: Any) -> None:
+    strategy, strategies = trainer.strategy, package.strategies
+    if isinstance(strategy, strategies.DeepSpeedStrategy) or not isinstance(
+        strategy, (strategies.DDPStrategy, strategies.SingleDeviceStrategy)
+    ):
+        reject_sharding(type(strategy).__name__)
+    if getattr(strategy, "_start_method", "popen") != "popen":
+        reject('torchrun cannot restart the processes that this strategy starts: use "ddp"')
+    if not isinstance(_checkpoint_io(trainer), package.plugins.TorchCheckpointIO):
+        reject(f"{type(_checkpoint_io(trainer)).__name__} may not write files: remove that plugin")
+    if isinstance(strategy, strategies.DDPStrategy):
+        _follow_torchrun(strategy)
+    original = trainer.fit
+
+    @functools.wraps(original)
+    def fit(*arguments: Any, **options: Any) -> Any:
+        if any(getattr(callback, "_early_exit", False) for callback in trainer.callbacks):
+            return original(*arguments, **options)  # a search of the Tuner
+        call = inspect.signature(original).bind(*arguments, **options)
+        model, requested = call.arguments["model"], call.arguments.get("ckpt_path")
+        run = _FitRun(trainer, package, model, requested)
+        with run:
+            if run.record.resumed:
+                call.arguments["ckpt_path"] = run.record.resumed.path
+            return original(*call.args, **call.kwargs)
+
+    trainer.fit = fit

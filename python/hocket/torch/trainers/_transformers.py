@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""checkpoint_on_failure for the Trainer of Hugging Face Transformers."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from . import _record
+from ._record import Checkpoint
+from ._run import Run, reject, reject_sharding
+
+
+@contextlib.contextmanager
+def _setting(target: Any, **values: Any) -> Iterator[None]:
+    attributes = vars(target)
+    before = {name: attributes[name] for name in values if name in attributes}
+    attributes.update(values)
+    try:
+        yield
+    finally:
+        for name in values:
+            del attributes[name]
+        attributes.update(before)
+
+
+class _TrainerRun(Run):
+    def __init__(self, trainer: Any, package: Any, requested: object) -> None:
+        super().__init__(str(trainer.args.output_dir), trainer.model, requested)
+        self._trainer, self._package = trainer, package
+        self._save_checkpoint = trainer._save_checkpoint
+        self._initial_values = trainer.set_initial_training_values
+        self._hooks.enter_context(
+            _setting(
+                trainer,
+                _save_checkpoint=self._save_periodic,
+                set_initial_training_values=self._without_epochs_if_final,
+            )
+        )
+
+    def __enter__(self) -> None:
+        run, trainer = self, self._trainer
+
+        class CheckpointOnFailure(self._package.TrainerCallback):  # type: ignore[misc,name-defined]
+            def on_train_begin(self, *_: object, **__: object) -> None:
+                run._model, run.step = trainer.model, trainer.state.global_step
+                run.start(trainer.model_wrapped, [trainer.optimizer])
+
+            def on_step_begin(self, *_: object, **__: object) -> None:
+                run.begin_step()
+
+            def on_step_end(self, *_: object, **__: object) -> None:
+                run.end_step(trainer.state.global_step)
+
+            def on_substep_end(self, *_: object, **__: object) -> None:
+                run.poll()
+
+            on_prediction_step = on_substep_end
+
+        # add_callback() would append it, after callbacks that may fail in a collective.
+        trainer.callback_handler.callbacks.insert(0, CheckpointOnFailure())
+        self._hooks.callback(trainer.remove_callback, CheckpointOnFailure)
+
+    def _without_epochs_if_final(self, *arguments: Any, **options: Any) -> tuple[Any, ...]:
+        """The Trainer asks whether to stop only after a step."""
+        epochs, *rest = self._initial_values(*arguments, **options)
+        return 0 if self.record.resumed and self.record.resumed.is_final else epochs, *rest
+
+    def _path(self) -> Path:
+        return self.record.folder.parent / f"checkpoint-{self._trainer.state.global_step}"
+
+    def _checkpoint(self, path: object, is_temporary: bool) -> Checkpoint:
+        is_final = self.is_final or self._trainer.control.should_training_stop
+        is_final = is_final or self.step >= self._trainer.state.max_steps
+        return Checkpoint(str(path), self.step, self.ranks, is_temporary, is_final)
+
+    def _save_in(self, folder: Path) -> Path:
+        trainer, path = self._trainer, self._path()
+        partial = folder / path.name
+        with _setting(trainer, _get_output_dir=lambda trial: str(folder)):
+            with _setting(trainer, _push_from_checkpoint=lambda _: None):
+                self._save_checkpoint(trainer.model_wrapped, None)
+        if trainer.state.best_model_checkpoint == str(partial):
+            trainer.state.best_model_checkpoint = os.path.join(trainer.args.output_dir, path.name)
+            if trainer.args.process_index == 0:
+                trainer.state.save_to_json(partial / "trainer_state.json")
+        return partial
+
+    def _save_periodic(self, *_: object, **__: object) -> None:
+        trainer, args = self._trainer, self._trainer.args
+        partial = self._save_in(self.partial)
+        self.barrier()  # each rank writes its random state
+        if self.rank == 0:
+            _record.publish(partial, self._path())
+            if not args.save_only_model:
+                self.record.add(self._checkpoint(self._path(), is_temporary=False))
+            if hasattr(trainer, "_rotate_checkpoints"):  # Transformers 4
+                trainer._rotate_checkpoints(use_mtime=True, output_dir=args.output_dir)
+            else:
+                self._package.trainer_utils.rotate_checkpoints(
+                    output_dir=args.output_dir,
+                    save_total_limit=args.save_total_limit,
+                    best_model_checkpoint=trainer.state.best_model_checkpoint,
+                    use_mtime=True,
+                )
+        self.barrier()
+        if args.push_to_hub:
+            trainer._push_from_checkpoint(str(self._path()))
+
+    def save(self, is_writer: bool) -> Checkpoint | None:
+        if not is_writer:
+            return None
+        trainer, newest = self._trainer, self.record.newest()
+        if newest and newest.step == self.step:
+            return self._checkpoint(newest.path, newest.is_temporary)
+        path, is_due = self._path(), trainer.control.should_save
+        if path.exists():  # of another run, or without the optimizer
+            path, is_due = self.record.folder / path.name, False
+        state = trainer.args.distributed_state
+        alone = type(state.distributed_type).NO  # the Trainer then runs no collective
+        with _setting(state, distributed_type=alone, process_index=0, local_process_index=0):
+            with _setting(trainer.args, save_only_model=False):
+                partial = self._save_in(self.partial / f"rank-{self.rank}")
+        _record.publish(partial, path)
+        return self._checkpoint(path, is_temporary=not is_due)
+
+
+def protect(trainer: Any, package: Any) -> None:
+    if trainer.is_deepspeed_enabled or trainer.is_fsdp_enabled:
+        reject_sharding("DeepSpeed" if trainer.is_deepspeed_enabled else "FSDP")
+    if getattr(trainer.args, "enable_jit_checkpoint", False):
+        reject("enable_jit_checkpoint=True would stop one rank alone: remove that argument")
+    original = trainer.train
+
+    @functools.wraps(original)
+    def train(resume_from_checkpoint: Any = None, *arguments: Any, **options: Any) -> Any:
+        if (arguments[0] if arguments else options.get("trial")) is not None:
+            reject("train() has a trial, which a restart would not repeat: search without it")
+        requested = resume_from_checkpoint
+        if requested is True:
+            requested = package.trainer_utils.get_last_checkpoint(trainer.args.output_dir)
+        run = _TrainerRun(trainer, package, requested)
+        with run:
+            path = run.record.resumed.path if run.record.resumed else resume_from_checkpoint
+            return original(path, *arguments, **options)
+
+    trainer.train = train
