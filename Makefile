@@ -46,7 +46,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress
+	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress frameworks
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -187,6 +187,12 @@ recovery-loops: all test-python
 # make torchft [ARGS=--quick]: hocket.torchft under torchft, whose HSDP must survive 20 kills.
 torchft: all
 	@scripts/with_torch $(BUILD_DIR) tests/torchft/main.py $(BUILD_DIR) -s $(ARGS)
+
+# make frameworks [ARGS="newest -k notice"]: Transformers, Lightning and Accelerate lose ranks, in
+# the newest and an older release. Needs root and Hugging Face.
+frameworks: all
+	@scripts/setup faults
+	@scripts/with_torch $(BUILD_DIR) tests/frameworks/main.py $(ARGS)
 
 # make jax-check [ARGS=--quick] [JAX="0.12.2"]: hocket.jax against Gloo, newest and oldest release.
 jax-check: all

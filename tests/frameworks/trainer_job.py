@@ -1,0 +1,222 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A script for each trainer, with checkpoint_on_failure as its added line.
+
+    trainer_job.py transformers|lightning.pytorch|pytorch_lightning FOLDER [OPTION...]
+
+FAULT=RANK,POINT,STEP,SIGNAL signals a rank, or all for "*", once it has made STEP steps.
+"""
+
+from __future__ import annotations
+
+import importlib
+import os
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import nn
+from torch.utils.data import DataLoader
+
+import hocket.torch
+
+PRETRAINED = "sentence-transformers/all-MiniLM-L6-v2"
+STEPS = 12  # three epochs on three ranks
+ACCUMULATION, BATCH, SAMPLES = 2, 2, 48
+SAVE_EVERY = 5
+WORDS = "good fine great nice bad poor awful dull".split()
+
+
+def reach(point: str, step: int) -> None:
+    for fault in os.environ.get("FAULT", "").split():
+        rank, *place, name = fault.split(",")
+        if rank in ("*", os.environ["RANK"]) and place == [point, str(step)]:
+            if name == "SIGTERM_GROUP":  # as torchrun sends it
+                os.killpg(0, signal.SIGTERM)
+            else:
+                os.kill(os.getpid(), getattr(signal, name))
+
+
+def report(step: int, options: list[str]) -> None:
+    rank, ranks = os.environ["RANK"], os.environ["WORLD_SIZE"]
+    print(f"\nstep {step} on {ranks} ranks, rank {rank}", flush=True)
+    if "pretrained" in options:  # lets a test act between two steps
+        time.sleep(0.3)
+    reach("update", step)
+
+
+class Network(nn.Module):  # type: ignore[misc]
+    def __init__(self, options: list[str]) -> None:
+        super().__init__()
+        torch.manual_seed(0)
+        self.is_pretrained = "pretrained" in options
+        if self.is_pretrained:
+            from transformers import AutoModel
+
+            self.body = AutoModel.from_pretrained(PRETRAINED, add_pooling_layer=False)
+            self.body.embeddings.requires_grad_(False)
+        else:
+            dropout = nn.Dropout(0.3 * ("dropout" in options))
+            self.body = nn.Sequential(nn.Linear(4, 384), nn.BatchNorm1d(384), dropout, nn.Tanh())
+        self.head = nn.Linear(384, 2)
+        self.step = lambda: 0
+        self.head.weight.register_hook(lambda _: reach("backward", self.step()))
+        self.passes = 0
+
+    def forward(self, x: Any, labels: Any) -> dict[str, Any]:
+        self.passes += self.training
+        if not self.training:
+            reach("evaluation", self.step())
+        elif self.passes % ACCUMULATION == 0:
+            reach("accumulation", self.step())
+        hidden = self.body(x).last_hidden_state.mean(1) if self.is_pretrained else self.body(x)
+        return {"loss": nn.functional.cross_entropy(self.head(hidden), labels)}
+
+
+class AdamW(torch.optim.AdamW):  # type: ignore[misc]
+    """Has a fault point in the middle of writing a checkpoint."""
+
+    def state_dict(self) -> Any:
+        state = super().state_dict()
+        if state["state"] and "FAULT" in os.environ:
+            state["param_groups"][0]["step"] = Step(next(iter(state["state"].values()))["step"])
+        return state
+
+
+class Step(int):
+    def __reduce_ex__(self, _: object) -> Any:
+        reach("checkpoint", int(self))
+        return set, ()
+
+
+def samples(options: list[str]) -> list[dict[str, Any]]:
+    if "pretrained" in options:
+        from transformers import AutoTokenizer
+
+        texts = [f"it was {WORDS[i % 8]}" for i in range(SAMPLES)]
+        tokens = AutoTokenizer.from_pretrained(PRETRAINED)(texts, return_tensors="pt").input_ids
+        return [{"x": x, "labels": i % 8 // 4} for i, x in enumerate(tokens)]
+    inputs = torch.randn(SAMPLES, 4, generator=torch.Generator().manual_seed(1))
+    return [{"x": x, "labels": int(x.sum() > 0)} for x in inputs]
+
+
+def optimizers(network: Network) -> tuple[Any, Any]:
+    optimizer = AdamW([p for p in network.parameters() if p.requires_grad], lr=1e-4)
+    return optimizer, torch.optim.lr_scheduler.ExponentialLR(optimizer, 0.95)
+
+
+def run_transformers(network: Network, folder: str, options: list[str]) -> None:
+    import transformers
+
+    class Report(transformers.TrainerCallback):  # type: ignore[misc]
+        def on_step_end(self, _: Any, state: Any, *__: Any, **___: Any) -> None:
+            report(state.global_step, options)
+
+    arguments = transformers.TrainingArguments(
+        folder,
+        use_cpu=True,
+        max_steps=STEPS * (1 + ("pretrained" in options)),
+        per_device_train_batch_size=BATCH,
+        gradient_accumulation_steps=ACCUMULATION,
+        logging_steps=1,
+        eval_strategy="no" if "pretrained" in options else "steps",
+        eval_steps=SAVE_EVERY,
+        save_strategy="no" if "pretrained" in options else "steps",
+        save_steps=SAVE_EVERY,
+        save_total_limit=2,
+        load_best_model_at_end="best" in options,
+        dataloader_num_workers=int("workers" in options),
+        report_to=[],
+        disable_tqdm=True,
+    )
+    data = samples(options)
+    trainer = transformers.Trainer(
+        network,
+        arguments,
+        train_dataset=data,
+        eval_dataset=data,
+        optimizers=optimizers(network),
+        callbacks=[Report()],
+    )
+    network.step = lambda: trainer.state.global_step
+    hocket.torch.checkpoint_on_failure(trainer)
+    trainer.train(resume_from_checkpoint=os.environ.get("RESUME"))
+
+
+def run_lightning(package: Any, network: Network, folder: str, options: list[str]) -> None:
+    class Module(package.LightningModule):  # type: ignore[misc]
+        def __init__(self) -> None:
+            super().__init__()
+            self.network, self.automatic_optimization = network, "manual" not in options
+
+        def training_step(self, batch: Any, _: int) -> Any:
+            if self.automatic_optimization:
+                loss = network(**batch)["loss"]
+                self.log("loss", loss, sync_dist=True)
+                return loss
+            for _ in range(2):
+                self.optimizers().zero_grad()
+                self.manual_backward(network(**batch)["loss"])
+                self.optimizers().step()
+
+        def on_train_batch_end(self, _loss: Any, _batch: Any, index: int) -> None:
+            if not self.automatic_optimization or (index + 1) % ACCUMULATION == 0:
+                report(self.global_step, options)
+
+        def validation_step(self, batch: Any, _: int) -> None:
+            self.log("validation", network(**batch)["loss"], sync_dist=True)
+
+        def on_validation_end(self) -> None:
+            print(f"\nvalidated {self.global_step}", flush=True)
+
+        def configure_optimizers(self) -> Any:
+            optimizer, scheduler = optimizers(network)
+            return [optimizer], [{"scheduler": scheduler, "interval": "step"}]
+
+    is_pretrained = "pretrained" in options
+    callbacks = [package.callbacks.ModelCheckpoint(folder, "checkpoint-{step}")]
+    if "average" in options:
+        callbacks.append(package.callbacks.WeightAveraging())
+    trainer = package.Trainer(
+        accelerator="cpu",
+        devices=1,
+        num_nodes=3,
+        strategy="ddp",
+        default_root_dir=folder,
+        max_steps=2 * STEPS if is_pretrained else -1,
+        max_epochs=-1 if is_pretrained else 3,
+        accumulate_grad_batches=1 if "manual" in options else ACCUMULATION,
+        limit_val_batches=0 if is_pretrained else 2,
+        num_sanity_val_steps=0,
+        callbacks=[] if is_pretrained else callbacks,
+        enable_checkpointing=not is_pretrained,
+        enable_progress_bar=False,
+        enable_model_summary=False,
+        logger=False,
+    )
+    network.step = lambda: trainer.global_step
+    data = samples(options)
+    loader = DataLoader(data, BATCH, shuffle=True, num_workers=int("workers" in options))
+    hocket.torch.checkpoint_on_failure(trainer)
+    trainer.fit(Module(), loader, DataLoader(data, BATCH), ckpt_path=os.environ.get("RESUME"))
+
+
+def main(framework: str, folder: str, *words: str) -> None:
+    options = list(words)
+    if "hocket" in options:
+        dist.init_process_group("hocket")
+    network = Network(options).train()
+    if framework == "transformers":
+        run_transformers(network, folder, options)
+    else:
+        run_lightning(importlib.import_module(framework), network, folder, options)
+    reach("end", 0)
+    if os.environ["RANK"] == "0":
+        torch.save(dict(network.named_parameters()), Path(folder, "weights.pt"))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
