@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import torch
+
 from . import _record
 from ._record import Checkpoint
 from ._run import Run, reject, reject_sharding
@@ -28,19 +30,32 @@ def _setting(target: Any, **values: Any) -> Iterator[None]:
         attributes.update(before)
 
 
+def _skip_in_same_epoch(skip: Any, loader: Any, *arguments: Any, **options: Any) -> Any:
+    """In Accelerate 1.12, the remaining batches would have the first epoch's order."""
+    rest = skip(loader, *arguments, **options)
+    if hasattr(loader, "iteration"):
+        rest.iteration = loader.iteration
+    return rest
+
+
 class _TrainerRun(Run):
     def __init__(self, trainer: Any, package: Any, requested: object) -> None:
         super().__init__(str(trainer.args.output_dir), trainer.model, requested)
         self._trainer, self._package = trainer, package
         self._save_checkpoint = trainer._save_checkpoint
         self._initial_values = trainer.set_initial_training_values
+        self._load_optimizer = trainer._load_optimizer_and_scheduler
         self._hooks.enter_context(
             _setting(
                 trainer,
                 _save_checkpoint=self._save_periodic,
+                _load_optimizer_and_scheduler=self._load_optimizer_on_cpu,
                 set_initial_training_values=self._without_epochs_if_final,
             )
         )
+        if skip := getattr(package.trainer, "skip_first_batches", None):
+            in_epoch = functools.partial(_skip_in_same_epoch, skip)
+            self._hooks.enter_context(_setting(package.trainer, skip_first_batches=in_epoch))
 
     def __enter__(self) -> None:
         run, trainer = self, self._trainer
@@ -69,6 +84,13 @@ class _TrainerRun(Run):
         """The Trainer asks whether to stop only after a step."""
         epochs, *rest = self._initial_values(*arguments, **options)
         return 0 if self.record.resumed and self.record.resumed.is_final else epochs, *rest
+
+    def _load_optimizer_on_cpu(self, checkpoint: str | None) -> None:
+        """Transformers 4 passes the device cpu:0 to torch.load, which refuses it."""
+        args = self._trainer.args
+        device = torch.device("cpu") if args.device.type == "cpu" else args.device
+        with _setting(args, _setup_devices=device):
+            self._load_optimizer(checkpoint)
 
     def _path(self) -> Path:
         return self.record.folder.parent / f"checkpoint-{self._trainer.state.global_step}"
