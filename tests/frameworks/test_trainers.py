@@ -148,6 +148,13 @@ def test_a_kill_after_the_last_step(framework: str, fault: str, tmp_path: Path) 
     assert resume(framework, tmp_path).steps in ([], [12])
 
 
+@both
+def test_a_checkpoint_of_the_last_step_remains(framework: str, tmp_path: Path) -> None:
+    attempt(framework, tmp_path, "last", FAULT="1,update,12,SIGKILL")
+    resume(framework, tmp_path, "last")
+    assert list(tmp_path.glob("*[-=]12*"))
+
+
 @pytest.mark.parametrize(("framework", "step"), [(TRANSFORMERS, 5), (LIGHTNING, 4)])
 def test_without_survivors_a_periodic_checkpoint_counts(
     framework: str, step: int, tmp_path: Path

@@ -115,6 +115,7 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
         def on_step_end(self, _: Any, state: Any, *__: Any, **___: Any) -> None:
             report(state.global_step, options)
 
+    strategy = "no" if "pretrained" in options else "steps"
     arguments = transformers.TrainingArguments(
         folder,
         use_cpu=True,
@@ -122,9 +123,9 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
         per_device_train_batch_size=BATCH,
         gradient_accumulation_steps=ACCUMULATION,
         logging_steps=1,
-        eval_strategy="no" if "pretrained" in options else "steps",
+        eval_strategy=strategy,
         eval_steps=SAVE_EVERY,
-        save_strategy="no" if "pretrained" in options else "steps",
+        save_strategy="epoch" if "last" in options else strategy,
         save_steps=SAVE_EVERY,
         save_total_limit=2,
         load_best_model_at_end="best" in options,
@@ -186,7 +187,7 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
         num_nodes=3,
         strategy="ddp",
         default_root_dir=folder,
-        max_steps=2 * STEPS if is_pretrained else -1,
+        max_steps=2 * STEPS if is_pretrained else STEPS if "last" in options else -1,
         max_epochs=-1 if is_pretrained else 3,
         accumulate_grad_batches=1 if "manual" in options else ACCUMULATION,
         limit_val_batches=0 if is_pretrained else 2,

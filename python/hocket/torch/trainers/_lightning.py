@@ -160,9 +160,12 @@ class _FitRun(Run):
             started = done + self._is_validation_due
             validation["total"].update(ready=started, started=started, processed=done)
             validation["current"] = dict.fromkeys(validation["current"], 0)
-        file = self.record.folder / f"step-{content['global_step']}.ckpt"
+        # A run that resumes at max_steps calls no ModelCheckpoint. This file stays in its place.
+        resumed, step = self.record.resumed, content["global_step"]
+        is_kept = bool(resumed and not resumed.is_final and self.step < step == trainer.max_steps)
+        file = (self.record.folder.parent if is_kept else self.record.folder) / f"step={step}.ckpt"
         _record.write_whole(file, lambda partial: self._save_file(content, partial))
-        return Checkpoint(str(file), content["global_step"], self.ranks, True, self.is_final)
+        return Checkpoint(str(file), step, self.ranks, not is_kept, self.is_final)
 
 
 def _follow_torchrun(strategy: Any) -> None:

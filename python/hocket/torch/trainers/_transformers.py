@@ -140,6 +140,8 @@ class _TrainerRun(Run):
         if newest and newest.step == self.step:
             return self._checkpoint(newest.path, newest.is_temporary)
         path, is_due = self._path(), trainer.control.should_save
+        if self.step >= trainer.state.max_steps and not self.is_final:
+            is_due = trainer.args.save_strategy != "no"  # a restart skips the end of the epoch
         if path.exists():  # of another run, or without the optimizer
             path, is_due = self.record.folder / path.name, False
         state = trainer.args.distributed_state
