@@ -334,6 +334,26 @@ def test_samplers_and_schedulers_that_cannot_be_restored_are_refused(tmp_path):
     run(2, tmp_path, with_distributed_sampler)
 
 
+def with_unobserved_sampler(rank, ranks, place):
+    original = DistributedSampler.__getattribute__
+    start(rank, ranks, place)
+    assert DistributedSampler.__getattribute__ is original, "a plain job gets no wrapper"
+    model, optimizer = with_sgd(DistributedDataParallel(linear()))
+    indices = list(_sampler := DistributedSampler(range(12)))
+    training = FaultTolerant(model, optimizer)
+    await_set_up(rank, place)
+    with pytest.raises(hocket.Invalid, match="the set-up may have drawn training samples"):
+        for step in training.steps(3):
+            with training:
+                if (rank, step) == (1, 1):
+                    die()
+                update(model, optimizer, training, indices[step])
+
+
+def test_samples_that_were_drawn_before_the_loop_end_the_job_at_a_failure(tmp_path):
+    run(2, tmp_path, with_unobserved_sampler, lost=(1,))
+
+
 class Ordered(DistributedSampler):
     def __init__(self):
         super().__init__(range(12), shuffle=False)

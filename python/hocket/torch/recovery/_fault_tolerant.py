@@ -35,6 +35,7 @@ from . import (
 from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
 from ._job_settings import JobSettings
+from ._notice import Notice
 from ._replica import Replica, _unsynchronized
 from ._replica_checks import reject
 from ._replica_state import ReplicaState
@@ -103,7 +104,7 @@ class FaultTolerant:
         _replica_checks.check_replica(self._replica)
         _state_transfer.check(self._replica)
         self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
-        self._settings, self._notice = JobSettings(), _leaving.LoopNotice()
+        self._settings, self._notice = JobSettings(), Notice()
         self._settings.add("snapshot_every", self, "_snapshot_every")
         for number, outer in enumerate(self._replica.local_sgd, 1):
             self._settings.add_local_sgd(number, outer)

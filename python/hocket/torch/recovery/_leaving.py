@@ -3,35 +3,14 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import signal
-from collections.abc import Iterator
-from types import FrameType
 
 from ..backend._group import all_backends
 from ._notice import Notice
 
 # What a DataLoader raises when its workers are gone.
 WORKER_ERRORS = (RuntimeError, OSError, EOFError)
-
-
-class LoopNotice(Notice):
-    """A SIGTERM to all processes also kills DataLoader workers.
-
-    PyTorch's handler of SIGCHLD would then raise at any point of the step.
-    """
-
-    def _handle(self, number: int, frame: FrameType | None) -> None:
-        if self.exit is None and callable(on_child := signal.getsignal(signal.SIGCHLD)):
-            signal.signal(signal.SIGCHLD, _ignoring_errors()(on_child))
-        super()._handle(number, frame)
-
-
-@contextlib.contextmanager
-def _ignoring_errors() -> Iterator[None]:
-    with contextlib.suppress(RuntimeError):
-        yield
 
 
 def leave() -> None:
