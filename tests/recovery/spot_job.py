@@ -3,8 +3,10 @@
 
 import re
 import signal
+import socket
 import sys
 
+import fork_server
 import job
 import numpy
 import spot_rank
@@ -21,6 +23,18 @@ class SpotJob(job.Job):
         self.hocket = build / "bin/hocket"
         self.program = ["--", sys.executable, spot_rank.__file__, api, self.folder]
         self.launchers = {}
+        self._server = job.Job()
+        if api == "torch":
+            path = str(self.folder / "server")
+            with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as listener:
+                listener.bind(path)
+                listener.listen()
+                self._server.fork(lambda: fork_server.serve(listener))
+            self.program[2:2] = ["-S", fork_server.__file__, path]
+
+    def close(self):
+        super().close()
+        self._server.close()
 
     def launch(self, host, options, *arguments, **variables):
         command = [self.hocket, "run", *options.split(), *self.program, *arguments]

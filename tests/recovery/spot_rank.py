@@ -12,7 +12,7 @@ from pathlib import Path
 
 import numpy
 
-STEPS, BATCH, FEATURES, RATE, MAX_RANKS = 400, 24, 4, 0.002, 8
+STEPS, BATCH, FEATURES, RATE, MAX_RANKS = 150, 24, 4, 0.005, 8
 
 
 def batch(step):
@@ -36,7 +36,7 @@ def begin_step(step, pids):
     with (FOLDER / f"steps-{os.getpid()}").open("a") as log:
         print(step, *pids, file=log)
     if not (FOLDER / "hurry").exists():
-        time.sleep(0.1)
+        time.sleep(0.2)
 
 
 def train_numpy():

@@ -6,11 +6,14 @@ its quorum. No two sets of ranks may both make progress from the same step.
 """
 
 import contextlib
+import gc
+import importlib
 import itertools
 import os
 import signal
 import time
 
+import pytest
 import testbed
 from isolation import hosts, isolated, shell
 from spot_job import SpotJob
@@ -68,6 +71,15 @@ class Campaign:
         joining = (lost & set().union(*pids.values())) - set().union(*self.spot.steps())
         survivors, failures = set(members) - lost - left, len(lost & set(members)) + len(joining)
         return len(survivors) <= failures
+
+
+@pytest.fixture(autouse=True)
+def import_once(pytestconfig):
+    """Ranks are then forked, see fork_server.py."""
+    if pytestconfig.option.spot_api == "torch":
+        for name in "torch", "torch._dynamo", "hocket.torch":
+            importlib.import_module(name)
+        gc.freeze()
 
 
 @isolated
