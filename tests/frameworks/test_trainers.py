@@ -100,7 +100,7 @@ def test_other_set_ups(framework: str, option: str, tmp_path: Path) -> None:
 
 
 @both
-@pytest.mark.parametrize(("rank", "ranks"), [("1", 3), ("*", 3), ("0", 1)])
+@pytest.mark.parametrize(("rank", "ranks"), [("0", 3), ("1", 3), ("*", 3), ("0", 1)])
 def test_a_notice_loses_no_step(framework: str, rank: str, ranks: int, tmp_path: Path) -> None:
     fault = f"{rank},accumulation,6,SIGTERM"
     first = attempt(framework, tmp_path, "dropout", ranks=ranks, FAULT=fault)

@@ -115,6 +115,20 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
         def on_step_end(self, _: Any, state: Any, *__: Any, **___: Any) -> None:
             report(state.global_step, options)
 
+    class Model(transformers.PreTrainedModel):  # type: ignore[misc]
+        """Only such a model is saved by save_pretrained(), which asks torch for the rank."""
+
+        def __init__(self) -> None:
+            super().__init__(transformers.PretrainedConfig())
+            self.network = network
+            self.post_init()
+
+        def init_weights(self) -> None:
+            pass
+
+        def forward(self, x: Any, labels: Any) -> Any:
+            return network(x, labels)
+
     strategy = "no" if "pretrained" in options else "steps"
     arguments = transformers.TrainingArguments(
         folder,
@@ -135,7 +149,7 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
     )
     data = samples(options)
     trainer = transformers.Trainer(
-        network,
+        network if "hocket" in options else Model(),
         arguments,
         train_dataset=data,
         eval_dataset=data,

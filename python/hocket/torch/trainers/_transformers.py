@@ -148,7 +148,9 @@ class _TrainerRun(Run):
         alone = type(state.distributed_type).NO  # the Trainer then runs no collective
         with _setting(state, distributed_type=alone, process_index=0, local_process_index=0):
             with _setting(trainer.args, save_only_model=False):
-                partial = self._save_in(self.partial / f"rank-{self.rank}")
+                # A model's save_pretrained() asks torch, and writes nothing on another rank.
+                with _setting(torch.distributed, get_rank=lambda group=None: 0):
+                    partial = self._save_in(self.partial / f"rank-{self.rank}")
         _record.publish(partial, path)
         return self._checkpoint(path, is_temporary=not is_due)
 
