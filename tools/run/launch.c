@@ -55,7 +55,9 @@ static void on_stop_signal(launch_job *j, int sig)
     /* A scheduler signals all processes, and a rank may have got it first. */
     if (!j->ending || j->code == TOOL_SIGNAL + sig) launch_flight_note_interrupt(j);
     if (j->ending) return kill_all(j);
-    fprintf(stderr, "%s: signal %d: ending the ranks (once more kills them)\n", j->o->name, sig);
+    fprintf(stderr, "%s: signal %d: %s (once more kills them)\n", j->o->name, sig,
+            sig == SIGTERM && j->o->min_ranks ? "the ranks have 2 minutes to leave the job"
+                                              : "ending the ranks");
     end_job(j, TOOL_SIGNAL + sig, sig);
 }
 

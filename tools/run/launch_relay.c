@@ -136,6 +136,7 @@ void launch_relay_find_job(launch_options *o)
     relay_client c = {.relay = &relay, .o = o};
     const hki_join_header *job = &c.reply.header;
     const uint64_t deadline_us = hki_now_us() + init_timeout_us();
+    uint64_t warn_us = hki_now_us() + RELAY_EXCHANGE_US / 2;
     for (int r = 1; r; hki_sleep_us(-1, r ? POLL_US : 0)) {
         if (!c.n) add_given_host(&c);
         r = exchange(&c, &(hki_join_message){.header = relay.own});
@@ -145,6 +146,9 @@ void launch_relay_find_job(launch_options *o)
                       "--join: %s. Name a host on which the job runs with --min-ranks, and the "
                       "port of its --master. Check that the firewall allows port %u",
                       c.error, relay.port);
+        if (!r || hki_now_us() < warn_us) continue;
+        output_line(stderr, "%s: --join: still trying: %s", o->name, c.error);
+        warn_us = UINT64_MAX;
     }
     o->nodes = (int)job->nodes;
     o->job_ranks = (int)job->ranks;
