@@ -180,6 +180,7 @@ EXCUSED = {
     "it only sets how long a wait may take": """
         HOCKET_TIMEOUT HOCKET_INIT_TIMEOUT HOCKET_STALL hk_config.timeout_us
         hk_config.init_timeout_us hk_comm_set_timeout""",
+    "it needs joining hosts; see tests/recovery": "FaultTolerant.max_ranks",
     "it only changes the log": "HOCKET_DEBUG HOCKET_DEBUG_SUBSYS HOCKET_DEBUG_FILE HOCKET_QUIET",
     "it only ends a trace; see tests/diagnosis": "HOCKET_TRACE_BYTES",
     "a launcher sets it; see tests/clusters": """

@@ -15,6 +15,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ... import _values
+
 _calls = itertools.count()  # tells the stages of one script apart
 _finished: list[Record] = []
 
@@ -31,7 +33,7 @@ def _identity(model: Any) -> str:
     run_id = os.environ.get("TORCHELASTIC_RUN_ID", "")
     if re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", run_id):
         run_id = ""  # torchrun --standalone draws one at each launch
-    job = os.environ.get("HOCKET_JOB") or (run_id, os.path.basename(sys.argv[0]), sys.argv[1:])
+    job = _values.getenv("HOCKET_JOB") or (run_id, os.path.basename(sys.argv[0]), sys.argv[1:])
     shapes = [(name, tuple(p.size())) for name, p in model.named_parameters()]
     return hashlib.sha256(repr((job, shapes, next(_calls))).encode()).hexdigest()[:12]
 
