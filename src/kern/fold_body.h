@@ -125,9 +125,38 @@ static void copy_all(void *const *dst, unsigned ndst, const void *src, size_t of
             acc[i] = (X##_uwide)(HKI_INT_##op(X##_uwide, a, b));                                   \
         }                                                                                          \
         break;
+/* A sum below 2^(DIGITS - 5) is exact in the floating-point type F. Times a reciprocal that is a
+ * little too large, it truncates to the quotient in any rounding mode. This vectorizes. */
+#define HKI_AVG_IN(X, F, DIGITS)                                                                   \
+    static bool X##_avg_in_##F(HKI_FOLD_ARGS)                                                      \
+    {                                                                                              \
+        const int spare_bits = (DIGITS)-5 - 8 * (int)sizeof(X##_elem);                             \
+        if (nsrc < 2 || nsrc > r->divisor || (int)hki_log2_ceil(r->divisor) > spare_bits)          \
+            return false;                                                                          \
+        const F reciprocal = (F)((1 + 8 / (double)(1ULL << (DIGITS))) / r->divisor);               \
+        F acc[HKI_BLOCK / sizeof(F)] __attribute__((aligned(HKI_LINE)));                           \
+        for (size_t at = 0, n; at < count; at += n) {                                              \
+            n = hki_min(HKI_COUNT(acc), count - at);                                               \
+            const X##_elem *s = HKI_AT(X, src[0]);                                                 \
+            X##_elem *const d = (X##_elem *)dst[0] + at;                                           \
+            HKI_EACH(n) acc[i] = (F)s[i];                                                          \
+            for (unsigned k = 1; s = HKI_AT(X, src[k]), k < nsrc - 1; k++)                         \
+                HKI_EACH(n) acc[i] += (F)s[i];                                                     \
+            HKI_EACH(n) d[i] = (X##_acc)((acc[i] + (F)s[i]) * reciprocal);                         \
+            copy_all(dst + 1, ndst - 1, d, at * sizeof *d, n * sizeof *d);                         \
+        }                                                                                          \
+        return true;                                                                               \
+    }
 #define HKI_AVG(X)                                                                                 \
+    HKI_AVG_IN(X, float, 24)                                                                       \
+    HKI_AVG_IN(X, double, 53)                                                                      \
     static void X##_avg(HKI_FOLD_ARGS)                                                             \
     {                                                                                              \
+        if (r->op == HKI_SUM && (X##_avg_in_float(dst, ndst, src, nsrc, count, r, apply) ||        \
+                                 X##_avg_in_double(dst, ndst, src, nsrc, count, r, apply)))        \
+            return;                                                                                \
+        const int shift = __builtin_ctz(r->divisor);                                               \
+        const bool is_power = r->divisor == 1U << shift;                                           \
         X##_uwide acc[HKI_BLOCK / sizeof(X##_uwide)] __attribute__((aligned(HKI_LINE)));           \
         for (size_t at = 0, n; at < count; at += n) {                                              \
             n = hki_min(HKI_COUNT(acc), count - at);                                               \
@@ -141,7 +170,11 @@ static void copy_all(void *const *dst, unsigned ndst, const void *src, size_t of
                 }                                                                                  \
             }                                                                                      \
             X##_elem *const d = (X##_elem *)dst[0] + at;                                           \
-            HKI_EACH(n) d[i] = (X##_acc)((X##_wide)acc[i] / (X##_wide)r->divisor);                 \
+            HKI_EACH(n)                                                                            \
+            {                                                                                      \
+                const X##_wide sum = (X##_wide)acc[i], bias = sum < 1 && sum ? r->divisor - 1 : 0; \
+                d[i] = (X##_acc)(is_power ? (sum + bias) >> shift : sum / (X##_wide)r->divisor);   \
+            }                                                                                      \
             copy_all(dst + 1, ndst - 1, d, at * sizeof *d, n * sizeof *d);                         \
         }                                                                                          \
     }

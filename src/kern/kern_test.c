@@ -520,6 +520,35 @@ static uint64_t fact(hk_dtype t, hki_rop op, hki_scaling f, unsigned n, const ui
 #define H(x) float_bits(HK_F16, x)
 #define EIGHT(x) (x), (x), (x), (x), (x), (x), (x), (x)
 
+/* The sums lie at and beside the multiples of the divisor, up to the largest. */
+static void integer_average_of_many(hk_dtype t, unsigned n)
+{
+    enum { COUNT = 96, MOST = 2049 };
+    const hki_reduction r = {.op = HKI_SUM, .scaling = HKI_SCALE_AVG, .divisor = n};
+    const uint64_t top = (uint64_t)1 << (8 * hk_dtype_size(t) - 1);
+    uint64_t most[COUNT], last[COUNT], out[COUNT];
+    const void *src[MOST] = {last};
+    for (unsigned k = 1; k < n; k++)
+        src[k] = most;
+    for (size_t i = 0; i < COUNT; i++) {
+        set(t, most, i, (i % 2 ? top : 0) + i / 6 - 8);
+        set(t, last, i, get(t, most, i) + i / 2 % 3 - 1);
+    }
+    hki_fold_by(hki_fold_find(t, &r), &(void *){out}, 1, src, n, COUNT, &r, true);
+    for (size_t i = 0; i < COUNT; i++) {
+        const i128 sum = int_value(t, get(t, most, i)) * (n - 1) + int_value(t, get(t, last, i));
+        assert_true(int_value(t, get(t, out, i)) == sum / n);
+    }
+}
+
+static void integer_averages(void **state)
+{
+    FOR_ISAS(p)
+    for (hk_dtype t = HK_I8; t <= HK_U64; t++)
+        for (unsigned n = 2; n <= 2049; n += n < 70 || n > 2040 ? 1 : 47)
+            integer_average_of_many(t, n);
+}
+
 static void integer_facts(void **state)
 {
     FOR_ISAS(p)
@@ -763,6 +792,7 @@ int main(void)
         cmocka_unit_test(choosing),
         cmocka_unit_test(supported),
         cmocka_unit_test(integer_facts),
+        cmocka_unit_test(integer_averages),
         cmocka_unit_test(float_facts),
         cmocka_unit_test(user_order),
         cmocka_unit_test(every_half),
