@@ -144,6 +144,8 @@ static const rule rules[] = {
     {HKI_ALL_REDUCE, REMOTE, ANY, SIZE_MAX, "ring"},
     {HKI_ALL_REDUCE, REMOTE, 8, KIB(2), "one_shot"}, /* from here on: with few roundings */
     {HKI_ALL_REDUCE, REMOTE, 8, SIZE_MAX, "hierarchical_direct"},
+    /* Rows of consecutive hosts keep most of the traffic off an uplink that is not declared. */
+    {HKI_ALL_REDUCE, REMOTE | MANY, ANY, SIZE_MAX, "grid"},
     {HKI_ALL_REDUCE, REMOTE | PER_HOST, ANY, KIB(16), "grid"},
     {HKI_ALL_REDUCE, REMOTE, ANY, SIZE_MAX, "hierarchical_direct"},
     {HKI_ALL_REDUCE, REMOTE, ANY, SIZE_MAX, "direct"},
