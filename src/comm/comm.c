@@ -149,15 +149,18 @@ static bool progress(hki_poller *p)
     return moved;
 }
 
-static void check(hki_poller *p, uint64_t now_us) { hki_comm_check(hki_comm_of(p), now_us); }
+/* Idle communicators are not polled, so that they do not slow the calls of others. */
+static void check(hki_poller *p, uint64_t now_us)
+{
+    hk_comm *comm = hki_comm_of(p);
+    hki_comm_check(comm, now_us);
+    p->is_active = p->is_active &&
+                   (comm->tasks.unfinished || comm->tasks.teardown != HKI_IN_USE ||
+                    comm->link_update || comm->settings.eager_limit || hki_comm_unsent(comm));
+}
+
 static bool unsent(hki_poller *p) { return hki_comm_unsent(hki_comm_of(p)); }
 static bool needed(hki_poller *p) { return hki_routes_needed(&hki_comm_of(p)->routes); }
-
-static uint64_t calls(const hki_poller *p)
-{
-    const hk_comm *comm = hki_comm_of(p);
-    return comm->tasks.seq + comm->tasks.p2p.next_id;
-}
 
 static void lost(hki_poller *p, const hki_loss *loss)
 {
@@ -184,7 +187,7 @@ static void drain(hki_poller *p)
     hki_comm_handle_fault(comm);
 }
 
-static const hki_poller_ops poller_ops = {progress, check,        unsent,    calls, lost,
+static const hki_poller_ops poller_ops = {progress, check,        unsent,    lost,
                                           needed,   free_retired, linger_us, drain};
 
 static void warn_ignored_settings(void)
@@ -270,6 +273,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     hki_comm_stats_open(comm);
     hki_set_spins(e);
     comm->poller.tasks = &comm->tasks;
+    comm->tasks.poller = &comm->poller;
     hki_poller_add(e, &comm->poller);
     hki_lock_give(&e->lock);
     take_engine(e);

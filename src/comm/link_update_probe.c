@@ -176,6 +176,7 @@ static void begin(hk_comm *comm, uint64_t first_seq, uint64_t timeout_us)
                                .first_seq = first_seq,
                                .timeout_us = timeout_us};
     comm->link_update = u;
+    hki_poller_activate(comm->engine, &comm->poller);
 }
 
 bool hki_link_update_note(hk_comm *comm, const hki_call *c, const hk_options *o)

@@ -54,6 +54,8 @@ typedef struct hki_control {
     uint64_t round_trip_us; /* to the most distant peer that was ever connected */
     hki_path_health paths[HK_FLIGHT_OWN_PATHS]; /* as in the flight record */
     uint64_t sampled_us, sampled_ns;            /* by the timeout clock, and the monotonic one */
+    uint64_t swept_us;                          /* the links were last checked */
+    bool has_lost_sockets;                      /* a data link had lost its socket then */
     uint32_t next_path;                         /* to report */
 } hki_control;
 

@@ -239,15 +239,26 @@ bool hki_remote_reaches_all(hki_board *b)
     return all;
 }
 
+/* A check passes one time to all communicators. Only the first walks the links of the process. */
+static void sweep(hki_control *t, uint64_t now_us)
+{
+    if (t->swept_us == now_us) return;
+    t->swept_us = now_us;
+    hki_tcp_sweep(&t->tcp, now_us);
+    t->has_lost_sockets = false;
+    for (const hki_link *l = t->tcp.links; l; l = l->next)
+        t->has_lost_sockets |= l->comm && !hki_link_is_control(l) && has_lost_its_socket(l);
+}
+
 bool hki_remote_failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
 {
     hki_remote *c = hki_remote_of(b);
     if (now_us) {
-        hki_tcp_sweep(&c->control->tcp, now_us);
+        sweep(c->control, now_us);
         hki_hub_check(c->job, now_us);
         hki_remote_probe_broken(c);
         hki_job_notify_dialers(c->job, now_us);
-        hki_remote_send_counts(c, now_us);
+        if (c->control->has_lost_sockets) hki_remote_send_counts(c, now_us);
         notify_lost_peers(c, now_us);
         hki_remote_sample_paths(c->control, now_us);
     }

@@ -48,7 +48,6 @@ typedef struct hki_poller_ops {
     bool (*progress)(hki_poller *); /* does what can be done now; true: anything moved */
     void (*check)(hki_poller *, uint64_t now_us); /* looks after deadlines, dead peers and stalls */
     bool (*unsent)(hki_poller *); /* does anything wait for room in the kernel's buffers? */
-    uint64_t (*calls)(const hki_poller *); /* grows with each call of the user */
     void (*lost)(hki_poller *, const hki_loss *); /* another poller has reported it */
     bool (*needed)(hki_poller *);          /* retired: do other ranks still read its memory? */
     void (*free)(hki_poller *);            /* retired: gone after this */
@@ -59,7 +58,8 @@ typedef struct hki_poller_ops {
 } hki_poller_ops;
 struct hki_poller {
     const hki_poller_ops *ops;
-    hki_poller *next;
+    hki_poller *next, *next_active;
+    bool is_active;          /* only then is it polled. Its `check` may clear this */
     struct hki_tasks *tasks; /* of a communicator, or NULL */
 };
 
@@ -97,7 +97,7 @@ typedef struct hki_engine {
     uint64_t check_us;   /* when who waits looks next after deadlines and other ranks */
     uint64_t lives_us;   /* when to look next whether some of their owners live */
     uint32_t lives_turn; /* whose turn it is then */
-    hki_poller *pollers;
+    hki_poller *pollers, *active;
     hki_poller *retired;            /* destroyed, but other ranks may still read their memory */
     uint32_t sleepers;              /* threads that sleep for the doorbell and sockets */
     uint32_t wake_round, not_woken; /* calls of hki_engine_wake; sleepers that slept before the last
@@ -180,6 +180,7 @@ bool hki_engine_unsent(hki_engine *);
 void hki_engine_wake(hki_engine *);
 /* Adds and removes a poller, which stays its owner's. */
 void hki_poller_add(hki_engine *, hki_poller *);
+void hki_poller_activate(hki_engine *, hki_poller *); /* which may be NULL */
 void hki_poller_remove(hki_engine *, hki_poller *);
 /* Takes over a poller, which is in no list, until no other rank reads its memory. */
 void hki_poller_retire(hki_engine *, hki_poller *);

@@ -23,12 +23,11 @@ static bool progress(hki_poller *p)
 
 static void check(hki_poller *p, uint64_t now_us) { of(p)->checks++; }
 static bool unsent(hki_poller *p) { return false; }
-static uint64_t calls(const hki_poller *p) { return 0; }
 static bool needed(hki_poller *p) { return of(p)->needed; }
 static void freed(hki_poller *p) { of(p)->freed++; }
 
 static void lost(hki_poller *p, const hki_loss *loss) {}
-static const hki_poller_ops ops = {progress, check, unsent, calls, lost, needed, freed, NULL, NULL};
+static const hki_poller_ops ops = {progress, check, unsent, lost, needed, freed, NULL, NULL};
 
 static hki_engine *engine;
 

@@ -19,7 +19,7 @@ void hki_engine_pump_pollers(hki_engine *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     e->polls = e->paused_region = e->has_finished = false;
-    for (hki_poller *p = e->pollers; p; p = p->next)
+    for (hki_poller *p = e->active; p; p = p->next_active)
         if (p->ops->progress(p)) e->progress++;
 }
 
@@ -66,13 +66,25 @@ static void look_after_lives(hki_engine *e, uint64_t now_us)
                 hki_view_runs(v, now_us);
 }
 
+static void unlink_active(hki_engine *e, hki_poller *p)
+{
+    hki_poller **at = &e->active;
+    while (*at != p)
+        at = &(*at)->next_active;
+    *at = p->next_active;
+    p->is_active = false;
+}
+
 void hki_engine_check(hki_engine *e, uint64_t now_us)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     e->check_us = now_us + HKI_CHECK_US;
     look_after_lives(e, now_us);
-    for (hki_poller *p = e->pollers; p; p = p->next)
+    for (hki_poller *p = e->pollers; p; p = p->next) {
+        const bool was_active = p->is_active;
         p->ops->check(p, now_us);
+        if (was_active && !p->is_active) unlink_active(e, p);
+    }
 }
 
 void hki_engine_lost(hki_engine *e, const hki_loss *loss)
@@ -85,7 +97,7 @@ void hki_engine_lost(hki_engine *e, const hki_loss *loss)
 bool hki_engine_unsent(hki_engine *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
-    for (hki_poller *p = e->pollers; p; p = p->next)
+    for (hki_poller *p = e->active; p; p = p->next_active)
         if (p->ops->unsent(p)) return true;
     return false;
 }
@@ -94,10 +106,19 @@ void hki_poller_add(hki_engine *e, hki_poller *p)
 {
     const hki_poller_ops *ops = p->ops;
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
-    HKI_ASSERT(ops->progress && ops->check && ops->unsent && ops->calls && ops->lost);
+    HKI_ASSERT(ops->progress && ops->check && ops->unsent && ops->lost);
     HKI_ASSERT(ops->needed && ops->free);
     p->next = e->pollers;
     e->pollers = p;
+    hki_poller_activate(e, p);
+}
+
+void hki_poller_activate(hki_engine *e, hki_poller *p)
+{
+    if (!p || p->is_active) return;
+    p->is_active = true;
+    p->next_active = e->active;
+    e->active = p;
 }
 
 void hki_poller_remove(hki_engine *e, hki_poller *p)
@@ -108,6 +129,7 @@ void hki_poller_remove(hki_engine *e, hki_poller *p)
         at = &(*at)->next;
     HKI_ASSERT(*at);
     *at = p->next;
+    if (p->is_active) unlink_active(e, p);
 }
 
 void hki_poller_retire(hki_engine *e, hki_poller *p)

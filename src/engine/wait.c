@@ -130,13 +130,7 @@ static void sleep_in_epoll(hki_engine *e, bool (*done)(void *), void *arg, uint3
 }
 
 /* Calls made so far. */
-static uint64_t calls_of(const hki_engine *e)
-{
-    uint64_t n = 0;
-    for (const hki_poller *p = e->pollers; p; p = p->next)
-        n += p->ops->calls(p);
-    return n;
-}
+static uint64_t calls_of(const hki_engine *e) { return e->recorder.record->header.now.calls; }
 
 /* The progress thread beside a caller whose calls come one after another. To sleep in epoll would
  * let every message ring the bell, and to insist on the lock would make the caller wake somebody at

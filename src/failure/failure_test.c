@@ -400,14 +400,13 @@ static hki_loss heard; /* by another communicator of this process */
 static void hear(hki_poller *p, const hki_loss *loss) { heard = *loss; }
 static bool no_progress(hki_poller *p) { return false; }
 static void no_check(hki_poller *p, uint64_t now_us) {}
-static uint64_t no_calls(const hki_poller *p) { return 0; }
 static void no_free(hki_poller *p) {}
 
 /* Else the others wait there for a rank that they have lost, or take it for one that has left. */
 static void who_is_lost_is_so_in_all_its_communicators(void **state)
 {
-    static const hki_poller_ops listens = {no_progress, no_check,    no_progress, no_calls,
-                                           hear,        no_progress, no_free,     NULL, NULL};
+    static const hki_poller_ops listens = {no_progress, no_check, no_progress, hear,
+                                           no_progress, no_free,  NULL,        NULL};
     hki_poller another = {.ops = &listens};
     hki_poller_add(tasks.engine, &another);
     others.failed = not_reached();

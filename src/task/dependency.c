@@ -3,6 +3,7 @@
 #include "task/input_copy.h"
 
 #define SCAN_LIMIT 64 /* earlier tasks up to which a scan is cheaper than the index */
+#define NEIGHBORS 2
 
 bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
 {
@@ -115,10 +116,14 @@ static hk_request *indexed_blocker(const hk_request *t)
 hk_request *hki_dependency_blocker(const hk_request *t)
 {
     if (t->is_independent && t->kind == HKI_TASK_SEND) return NULL;
+    if (!t->in_bytes && !t->out_bytes) return NULL;
+    /* In a long queue, a task is mostly near the head, or else needs the index anyway. */
+    const bool is_far = t->tasks->unfinished > SCAN_LIMIT &&
+                        t->order > t->tasks->first->order + SCAN_LIMIT;
     uint32_t scanned = 0;
     for (hk_request *e = t->prev; e; e = e->prev) {
         if (conflict(e, t)) return e;
-        if (scanned++ != SCAN_LIMIT) continue;
+        if (scanned++ != (is_far ? NEIGHBORS : SCAN_LIMIT)) continue;
         hk_request *found = indexed_blocker(t); /* which takes a gather's whole output as written */
         if (!found || conflict(found, t)) return found;
     }

@@ -67,6 +67,7 @@ typedef enum __attribute__((packed)) hki_teardown {
 /* The operations of a communicator. */
 struct hki_tasks {
     hki_engine *engine;
+    hki_poller *poller; /* NULL if no engine polls them */
     hki_routes *routes;
     hki_executor executor;
     uint64_t timeout_us;        /* of a task that has no limit of its own */
@@ -216,6 +217,7 @@ static inline void hki_advance_health(hki_tasks *tasks, hki_health health)
 static inline void hki_advance_teardown(hki_tasks *tasks, hki_teardown teardown)
 {
     if (teardown > tasks->teardown) tasks->teardown = teardown;
+    hki_poller_activate(tasks->engine, tasks->poller);
 }
 /* Do tasks stand still, since the communicator is broken or is about to be? */
 static inline bool hki_stopped(const hki_tasks *tasks)

@@ -53,7 +53,7 @@ static HKI_INLINED void hki_task_enlist(hki_tasks *tasks, hk_request *t)
     else
         tasks->first = t;
     tasks->last = t;
-    tasks->unfinished++;
+    if (!tasks->unfinished++) hki_poller_activate(tasks->engine, tasks->poller);
     tasks->engine->unfinished++;
 }
 

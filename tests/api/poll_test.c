@@ -18,11 +18,10 @@ static bool slow_pass(hki_poller *p)
 
 static void count_check(hki_poller *p, uint64_t now_us) { checks++; }
 static bool never(hki_poller *p) { return false; }
-static uint64_t no_calls(const hki_poller *p) { return 0; }
 static void ignore_loss(hki_poller *p, const hki_loss *loss) {}
 static void nothing(hki_poller *p) {}
 
-static const hki_poller_ops slow_ops = {slow_pass, count_check, never, no_calls, ignore_loss,
+static const hki_poller_ops slow_ops = {slow_pass, count_check, never, ignore_loss,
                                         never,     nothing,     NULL,  nothing};
 
 static long read_calls(void)
