@@ -39,6 +39,14 @@ def output(command: Iterable[object], **env: str) -> str:
     return done.stdout
 
 
+def link(source: Path, build: Path, *cflags: str, checkout: Path = ROOT) -> Path:
+    """Compiles a program against the shared library of a build. Returns its path."""
+    program = build / "bin" / source.stem
+    library = [f"-L{build}", "-lhocket", f"-Wl,-rpath,{build}"]
+    output(["cc", *cflags, f"-I{checkout}/include", source, "-o", program, *library])
+    return program
+
+
 def pinned(package: str) -> list[str]:
     """Returns it with its lines of scripts/constraints.txt, unless it has a version."""
     lines = (ROOT / "scripts/constraints.txt").read_text().splitlines()

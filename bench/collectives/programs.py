@@ -7,7 +7,7 @@ import sys
 from argparse import Namespace
 from pathlib import Path
 
-from common import ROOT, output
+from common import ROOT, link, output
 from peers import PEERS, Peer
 
 Commands = dict[str, list[str]]  # by library: the command that launches the program's ranks
@@ -16,10 +16,7 @@ Commands = dict[str, list[str]]  # by library: the command that launches the pro
 def hocket_command(
     source: Path, cflags: list[str], checkout: Path, build: Path, args: Namespace
 ) -> list[str]:
-    """Links the program with the shared library of a build."""
-    program = f"{build}/bin/{source.stem}"
-    link = [f"-L{build}", "-lhocket", f"-Wl,-rpath,{build}"]
-    output(["cc", *cflags, f"-I{checkout}/include", source, "-o", program, *link])
+    program = str(link(source, build, *cflags, checkout=checkout))
     transport = ["--transport", "tcp"] if args.tcp else []
     return [f"{build}/bin/hocket", "run", "-n", str(args.n), *transport, "--", program]
 
