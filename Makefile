@@ -43,7 +43,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 
 .PHONY: all setup demo check check-full python wheel torch-suite clients asan ubsan tsan sanitized \
 	bench faults ladder lab lab-check wire show-check aarch64 model install tidy fmt bless fuzz \
-	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential \
+	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential sweep \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
 	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress frameworks
@@ -107,6 +107,12 @@ asan-extension: all test-python
 bench: all
 	@$(if $(BASE),,scripts/setup python || true) # what is missing is left out
 	@bench/collectives/run --build $(BUILD_DIR) $(if $(BASE),--base $(BASE)) $(ARGS)
+
+# make sweep [ARGS="numpy c/shm --cpu-time"]: times each feature through each interface, compared
+# with MPI, mpi4py or Gloo. PyTorch between hosts needs root.
+sweep: all
+	@scripts/setup python lab
+	@bench/interfaces/sweep --build $(BUILD_DIR) $(ARGS)
 
 # make benchmarks [ARGS="tcp pytorch"]: measures again, and rewrites the figures of
 # docs/benchmarks.md and the README. Needs root and an idle machine.
