@@ -4,6 +4,7 @@
 #include "processes.h"
 
 #define POLLS 5000
+#define GROUPS 20
 
 /* A poller whose passes are as slow as those of a large job. It counts the main thread's. */
 static _Thread_local uint64_t passes, checks;
@@ -95,6 +96,37 @@ static void idle_polls_skip_passes_and_checks(void **state)
     expect_survivors(2, polls_a_late_message, -1, NULL);
 }
 
+static int polled_communicators(hki_engine *e)
+{
+    int n = 0;
+    hki_lock_take(&e->lock);
+    hki_engine_check(e, hki_now_us());
+    for (const hki_poller *p = e->active; p; p = p->next_active)
+        n++;
+    hki_lock_give(&e->lock);
+    return n;
+}
+
+static void idle_groups_are_polled_only_after_a_call(void **state)
+{
+    hk_comm *comm, *groups[GROUPS];
+    hk_request *request;
+    int sent = 7, received = 0;
+    assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
+    for (size_t i = 0; i < GROUPS; i++)
+        assert_int_equal(hk_comm_create_group(comm, &(int){0}, 1, 0, &groups[i]), HK_OK);
+    assert_int_equal(polled_communicators(comm->engine), 0);
+    assert_int_equal(hk_recv(&received, 1, HK_I32, 0, groups[3], NULL, &request), HK_OK);
+    assert_int_equal(polled_communicators(comm->engine), 1);
+    assert_int_equal(hk_send(&sent, 1, HK_I32, 0, groups[3], NULL, NULL), HK_OK);
+    assert_int_equal(hk_wait(&request), HK_OK);
+    assert_int_equal(received, sent);
+    assert_int_equal(polled_communicators(comm->engine), 0);
+    for (size_t i = 0; i < GROUPS; i++)
+        hk_comm_destroy(groups[i]);
+    hk_comm_destroy(comm);
+}
+
 static void polls_report_failures(void **state)
 {
     expect_survivors(2, polls_a_dead_peer, 1, NULL);
@@ -104,6 +136,7 @@ static void polls_report_failures(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(idle_polls_skip_passes_and_checks),
-                                       cmocka_unit_test(polls_report_failures)};
+                                       cmocka_unit_test(polls_report_failures),
+                                       cmocka_unit_test(idle_groups_are_polled_only_after_a_call)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
