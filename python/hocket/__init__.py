@@ -12,7 +12,7 @@ docs/guides/pytorch.md explain both.
 
 from . import _library, _tables
 from ._bootstrap import create_id, init
-from ._comm import ANY_SOURCE, Comm, Work
+from ._comm import ANY_SOURCE, Comm, Work, wait_all, wait_any
 from ._errors import (
     Aborted,
     BootFailed,
@@ -35,6 +35,7 @@ from ._join import join
 from ._local_sgd import DILOCO, LocalSGD
 from ._oob import init_mpi, init_oob
 from ._recovery import Agreement
+from ._stats import LinkStats, Stats
 from ._tables import *  # reductions
 
 __all__ = [
@@ -49,12 +50,14 @@ __all__ = [
     "Error",
     "Forked",
     "Invalid",
+    "LinkStats",
     "LocalSGD",
     "Mismatch",
     "NoQuorum",
     "OutOfMemory",
     "PeerLeft",
     "PeerLost",
+    "Stats",
     "SystemFailure",
     "Timeout",
     "Unsupported",
@@ -65,6 +68,8 @@ __all__ = [
     "init_mpi",
     "init_oob",
     "join",
+    "wait_all",
+    "wait_any",
 ]
 __all__ += _tables.__all__
 

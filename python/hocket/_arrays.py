@@ -1,58 +1,44 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an array is to the library: an address, a number of elements and their type. Nothing is
-copied.
+"""Describes arrays and element types to the native binding. Nothing is copied.
 
-Taken are NumPy arrays and what has ``__array_interface__``, what has ``__dlpack__`` on the CPU
-(PyTorch, JAX, ...), and what has the buffer protocol (bytes, bytearray, array.array, memoryview).
-NumPy itself is not needed.
+The binding reads NumPy arrays, Python numbers and the buffer protocol itself. For the rest, view()
+reads ``__array_interface__`` or DLPack. NumPy is not needed.
 """
 
 from __future__ import annotations
 
 import ctypes
+import enum
 import math
+import re
 import sys
-from ctypes import c_int32, c_int64, c_ssize_t, c_uint8, c_uint16, c_uint64, c_void_p
-from dataclasses import dataclass
-from typing import Any
+import zlib
+from ctypes import c_int32, c_int64, c_uint8, c_uint16, c_uint64, c_void_p
+from typing import Any, NamedTuple
 
 from . import _errors
-from ._tables import CODES, DTYPES, SIZES
+from ._library import binding
+from ._tables import CODES
 
 
-@dataclass(frozen=True)
-class View:
-    """Contiguous memory of an array."""
+class Form(enum.IntEnum):
+    """hki_py_form."""
+
+    OTHER, SEQUENCE, NDARRAY, NUMPY_SCALAR, BUFFER, BOOL, INT, FLOAT, COMPLEX = range(9)
+
+
+class View(NamedTuple):
+    """The memory of an array."""
 
     address: int  # 0 only if it is empty
-    count: int  # elements of `code`; a complex number is two
-    code: int  # hk_dtype
-    kind: str  # "i" signed, "u" unsigned, "f" floating, "c" complex, "b" boolean (as u8)
+    element: int  # see element()
     shape: tuple[int, ...]
+    strides: tuple[int, ...] | None  # in bytes; None: C order
     owner: Any  # keeps the memory
 
     @property
     def bytes(self) -> int:
-        """Size in bytes."""
-        return self.count * SIZES[self.code]
-
-
-class _Buffer(ctypes.Structure):
-    """Py_buffer."""
-
-    _fields_ = [
-        ("buf", c_void_p),
-        ("obj", ctypes.py_object),
-        ("len", c_ssize_t),
-        ("itemsize", c_ssize_t),
-        ("readonly", ctypes.c_int),
-        ("ndim", ctypes.c_int),
-        ("format", ctypes.c_char_p),
-        ("shape", c_void_p),
-        ("strides", c_void_p),
-        ("suboffsets", c_void_p),
-        ("internal", c_void_p),
-    ]
+        return math.prod(self.shape) * (self.element >> 32)
 
 
 class _Tensor(ctypes.Structure):
@@ -89,70 +75,67 @@ class _VersionedTensor(ctypes.Structure):
 # The arrays of these packages are immutable, which DLPack before version 1 cannot express.
 _IMMUTABLE_PACKAGES = frozenset(("jax", "jaxlib", "tensorflow", "pyarrow"))
 
-# The kind of element (see View) of each format character of the buffer protocol.
-_FORMATS = {"b": "?", "f": "efd", "i": "bhilqn", "u": "BHILQNc"}
+# The kind of element of each format character of the buffer protocol.
+_FORMATS = {"b": "?", "f": "efd", "i": "bhilqn", "u": "BHILQNc", "c": ("Zf", "Zd")}
 _FORMAT_KINDS = {code: kind for kind, codes in _FORMATS.items() for code in codes}
+_NUMBERS = {bool: Form.BOOL, int: Form.INT, float: Form.FLOAT, complex: Form.COMPLEX}
+_PROTOCOLS = ("__array_interface__", "__dlpack__", "__cuda_array_interface__")
 
 _capsule_name = ctypes.pythonapi.PyCapsule_GetName
 _capsule_name.restype, _capsule_name.argtypes = ctypes.c_char_p, [ctypes.py_object]
 _capsule_pointer = ctypes.pythonapi.PyCapsule_GetPointer
 _capsule_pointer.restype, _capsule_pointer.argtypes = c_void_p, [ctypes.py_object, ctypes.c_char_p]
-_get_buffer = ctypes.pythonapi.PyObject_GetBuffer
-_get_buffer.restype, _get_buffer.argtypes = ctypes.c_int, [ctypes.py_object, c_void_p, ctypes.c_int]
-_release_buffer = ctypes.pythonapi.PyBuffer_Release
-_release_buffer.restype, _release_buffer.argtypes = None, [c_void_p]
 
 
-def _element(kind: str, size: int, what: str, name: str) -> tuple[int, int]:
-    """hk_dtype and how many of it make an element of that kind (see View) and size in bytes."""
-    if kind == "c" and size in (8, 16):
-        return CODES[f"f{size * 4}"], 2
-    if kind == "b" and size == 1:
-        return CODES["u8"], 1
-    code = CODES.get("bf16" if kind == "bf" else f"{kind}{size * 8}")
+def _is_masked(kind: type) -> bool:
+    return issubclass(kind, getattr(sys.modules.get("numpy.ma"), "MaskedArray", ()))
+
+
+def form_of(kind: type) -> Form:
+    """Returns how the binding reads instances. It passes those without a buffer on to view()."""
+    numpy = sys.modules.get("numpy")
+    if issubclass(kind, getattr(numpy, "ndarray", ())):
+        return Form.OTHER if _is_masked(kind) else Form.NDARRAY
+    if issubclass(kind, getattr(numpy, "generic", ())):
+        return Form.NUMPY_SCALAR
+    if issubclass(kind, (list, tuple)):
+        return Form.SEQUENCE
+    if any(hasattr(kind, name) for name in _PROTOCOLS):
+        return Form.OTHER
+    return next((form for base, form in _NUMBERS.items() if issubclass(kind, base)), Form.BUFFER)
+
+
+def element(kind: str, size: int, name: str) -> int:
+    """Packs an hki_py_element. ``kind`` is NumPy's, or "bf"; ``size`` is in bytes."""
+    bits = size * 8
+    types = {"b": f"u{bits}", "c": f"f{bits // 2}" if bits > 32 else ""}
+    code, name_hash = CODES.get(types.get(kind, f"{kind}{bits}")), 0
     if code is None:
-        raise _errors.Invalid(
-            f"{what}: elements of type {name} are none of {', '.join(DTYPES)}, complex or bool"
-        )
-    return code, 1
+        code, kind = CODES["u8"], "O" if kind == "O" else "V"
+        name_hash = zlib.crc32(name.encode(errors="replace")) % 0xFFFF + 1
+    return code | ord(kind[-1]) << 8 | name_hash << 16 | size << 32
 
 
-def _contiguous(shape: tuple[int, ...], strides: tuple[int, ...] | None, size: int) -> bool:
-    """Are these C-contiguous? Strides in bytes; those of axes of length 1, or of an empty array, do
-    not matter.
-    """
-    if strides is None or 0 in shape:
-        return True
-    for length, stride in zip(reversed(shape), reversed(strides)):
-        if length != 1 and stride != size:
-            return False
-        size *= length
-    return True
-
-
-def _made(
-    what: str,
-    name: str,
-    address: int,
-    kind: str,
-    size: int,
-    shape: tuple[int, ...],
-    strides: tuple[int, ...] | None,
-    owner: object,
-) -> View:
-    code, parts = _element(kind, size, what, name)
-    if not _contiguous(shape, strides, size):
-        raise _errors.Invalid(
-            f"{what}: an array of shape {shape} and strides {strides} bytes is not contiguous: "
-            "pass a copy "
-            "(numpy.ascontiguousarray(x), x.contiguous())"
-        )
-    return View(
-        address, math.prod(shape) * parts, code, "f" if kind == "bf" else kind, shape, owner
+def _element_of_typestr(text: str, name: str, has_objects: bool) -> int:
+    size = int(text[2:].partition("[")[0] or 0)  # "|O" has none, "<M8[D]" a unit behind it
+    kind = (
+        "O" if has_objects else "V" if text[0] == ">" else "bf" if name == "bfloat16" else text[1]
     )
+    return element(kind, size * (4 if text[1] == "U" else 1), name)
 
 
-def _read_only(what: str, array: Any) -> _errors.Invalid:
+def element_of_dtype(dtype: Any) -> int:
+    return _element_of_typestr("|O" if dtype.hasobject else dtype.str, str(dtype), dtype.hasobject)
+
+
+def element_of_format(text: bytes, size: int) -> int:
+    """Takes a format of the buffer protocol."""
+    name = text.decode(errors="replace").lstrip("@=<")
+    has_objects = "O" in re.sub(":[^:]*:", "", name)
+    return element("O" if has_objects else _FORMAT_KINDS.get(name, "V"), size, name)
+
+
+def read_only(what: str, array: Any) -> _errors.Invalid:
     return _errors.Invalid(
         f"{what}: {type(array).__name__} is not writable: the array is read-only or exports only a "
         "copy. Pass a writable one, such as numpy.array(x)"
@@ -167,8 +150,8 @@ def _interface_data(array: Any, face: dict[str, Any]) -> tuple[int, bool, object
     data = face.get("data")
     if isinstance(data, tuple):
         return data[0], data[1], (array, face)
-    held = _Held(array if data is None else data, False)
-    return (held.view.buf or 0) + face.get("offset", 0), held.view.readonly, (array, face, held)
+    held = memoryview(array if data is None else data)
+    return binding().address(held) + face.get("offset", 0), held.readonly, (array, face, held)
 
 
 def _exports_copy(array: Any, address: int) -> bool:
@@ -180,21 +163,13 @@ def _exports_copy(array: Any, address: int) -> bool:
 
 
 def _of_interface(what: str, array: Any, face: dict[str, Any], write: bool) -> View:
-    text = face["typestr"]
     address, readonly, owner = _interface_data(array, face)
     if write and (readonly or _exports_copy(array, address)):
-        raise _read_only(what, array)
-    order, kind = text[0], text[1]
-    size = int(text[2:].partition("[")[0] or 0)  # "|O" has none, "<M8[D]" a unit behind it
-    name = str(getattr(array, "dtype", text))
-    if name == "bfloat16":
-        kind = "bf"
-    if order == (">" if sys.byteorder == "little" else "<"):
-        raise _errors.Invalid(
-            f"{what}: elements of type {name} are of the other byte order: "
-            "pass x.astype(x.dtype.newbyteorder('='))"
-        )
-    return _made(what, name, address, kind, size, tuple(face["shape"]), face.get("strides"), owner)
+        raise read_only(what, array)
+    text, strides = face["typestr"], face.get("strides")
+    has_objects = text[1] == "O" or "'|O" in str(face.get("descr"))
+    found = _element_of_typestr(text, str(getattr(array, "dtype", text)), has_objects)
+    return View(address, found, tuple(face["shape"]), strides and tuple(strides), owner)
 
 
 def _not_host(what: str, place: str) -> _errors.Unsupported:
@@ -243,52 +218,17 @@ def _of_dlpack(what: str, array: Any, write: bool) -> View:
         place = f"GPU {t.device_id}" if gpu else f"a device (DLPack's kind {t.device})"
         raise _not_host(what, place)
     if write and (readonly or _immutable(array)):
-        raise _read_only(what, array)
+        raise read_only(what, array)
     kind = {0: "i", 1: "u", 2: "f", 4: "bf", 5: "c", 6: "b"}.get(t.code, "?")
-    size = t.bits // 8
+    size, rest = divmod(t.bits * t.lanes, 8)
+    if rest:
+        raise _errors.Unsupported(f"{what} has elements of {t.bits} bits: view them as bytes")
     shape = tuple(t.shape[i] for i in range(t.ndim))
     strides = tuple(t.strides[i] * size for i in range(t.ndim)) if t.strides else None
     name = str(getattr(array, "dtype", f"{kind}{t.bits}"))
-    if t.lanes != 1:
-        kind = "?"
+    found = element(kind if t.lanes == 1 else "?", size, name)
     # The capsule, not consumed, keeps the memory and gives it back when it goes.
-    return _made(
-        what, name, (t.data or 0) + t.byte_offset, kind, size, shape, strides, (array, capsule)
-    )
-
-
-class _Held:
-    """A Py_buffer, released with this object."""
-
-    def __init__(self, array: Any, write: bool) -> None:
-        self.view = _Buffer()
-        self.held = False
-        # With strides and format. Raises BufferError.
-        _get_buffer(array, ctypes.addressof(self.view), 0x1C | (0x1 if write else 0))
-        self.held = True
-
-    def __del__(self) -> None:
-        if self.held:
-            _release_buffer(ctypes.addressof(self.view))
-
-
-def _of_buffer(what: str, array: Any, write: bool) -> View:
-    try:
-        held = _Held(array, write)
-    except BufferError as e:
-        if write and _immutable(array):
-            raise _read_only(what, array) from None
-        raise _errors.Invalid(f"{what}: {type(array).__name__}: {e}") from None
-    v = held.view
-    code = (v.format or b"B").decode().lstrip("@=<")
-    kind = _FORMAT_KINDS.get(code, "?")
-    shape = (
-        tuple((c_ssize_t * v.ndim).from_address(v.shape))
-        if v.ndim and v.shape
-        else (v.len // max(v.itemsize, 1),)
-    )
-    strides = tuple((c_ssize_t * v.ndim).from_address(v.strides)) if v.ndim and v.strides else None
-    return _made(what, f"'{code}'", v.buf or 0, kind, v.itemsize, shape, strides, held)
+    return View((t.data or 0) + t.byte_offset, found, shape, strides, (array, capsule))
 
 
 def view(array: Any, what: str, write: bool = False) -> View:
@@ -296,9 +236,13 @@ def view(array: Any, what: str, write: bool = False) -> View:
 
     ``what`` begins the text of errors ("all_reduce: out"); ``write``: it will be written.
 
-    Raises Invalid: not contiguous, a type of element that the library lacks, read-only, no array at
-    all. Raises Unsupported: in the memory of a GPU.
+    Raises Invalid: masked, read-only, or no array. Raises Unsupported: in the memory of a GPU.
     """
+    if _is_masked(type(array)):
+        raise _errors.Invalid(
+            f"{what} is a masked array, whose mask would be lost: pass x.filled(value), or send "
+            "x.data and x.mask"
+        )
     face = getattr(array, "__array_interface__", None)
     if face is not None:
         return _of_interface(what, array, face, write)
@@ -306,15 +250,10 @@ def view(array: Any, what: str, write: bool = False) -> View:
         return _of_dlpack(what, array, write)
     if hasattr(array, "__cuda_array_interface__"):
         raise _not_host(what, "a GPU")
-    try:
-        memoryview(array)
-    except TypeError:
-        raise _errors.Invalid(
-            f"{what}: {type(array).__name__} is no array: pass a NumPy array, a CPU tensor, "
-            "or an object with the "
-            "buffer protocol"
-        ) from None
-    return _of_buffer(what, array, write)
+    raise _errors.Invalid(
+        f"{what}: {type(array).__name__} is no array: pass a NumPy array, a CPU tensor, a buffer "
+        "or a number, or use a call such as broadcast_object"
+    )
 
 
 def empty(like: Any, shape: tuple[int, ...]) -> Any:
@@ -333,6 +272,5 @@ def empty(like: Any, shape: tuple[int, ...]) -> Any:
     if module == "array":
         return type(like)(like.typecode, bytes(math.prod(shape) * like.itemsize))
     if isinstance(like, (bytes, bytearray, memoryview)):
-        v = view(like, "empty")
-        return bytearray(math.prod(shape) * SIZES[v.code])
+        return bytearray(math.prod(shape) * memoryview(like).itemsize)
     raise _errors.Invalid(f"a result cannot be made like a {type(like).__name__}: pass out=")

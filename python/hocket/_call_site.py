@@ -17,8 +17,7 @@ from ._library import library
 
 _MAX_SITES = 512
 _ENTRY_POINT = rb"from ([\w.]+) import \w+\s+(?:if __name__|sys\.exit\()"
-_sites: dict[int, tuple[Any, object]] = {}  # with their code, whose addresses are in the key
-_last: object = None
+_sites: dict[int, tuple[int, object]] = {}  # with their code, whose addresses are in the key
 
 
 class _Site(ctypes.Structure):
@@ -69,19 +68,12 @@ def user_line(frames: Iterable[tuple[str, int]]) -> str:
     return line.decode(errors="replace").rpartition(", from ")[2].removesuffix(" in ")
 
 
-def _add_site(key: int) -> Any:
-    frames = [(f.f_code, line) for f, line in traceback.walk_stack(sys._getframe(2)) if key]
-    site = _site_of((code.co_filename, line, code.co_name) for code, line in frames)
+def site(key: int) -> tuple[int, object]:
+    """Returns the address and the owner of the caller's site, whose stack has this key."""
+    if known := _sites.get(key):
+        return known
+    frames = [(f.f_code, line) for f, line in traceback.walk_stack(sys._getframe(1)) if key]
+    new = _site_of((code.co_filename, line, code.co_name) for code, line in frames)
     if len(_sites) > _MAX_SITES:
         _sites.clear()
-    return _sites.setdefault(key, (ctypes.byref(site), frames))
-
-
-def record(handle: Any) -> None:
-    """Describes the next call of ``handle``."""
-    global _last
-    key = handle.lib.hold.hk_tool_python_stack_key()
-    if (key, handle.identity) != _last or handle.backend is not None:
-        _last = key, handle.identity
-        site, _ = _sites.get(key) or _add_site(key)
-        handle.lib.hold.hk_tool_python_call_site(handle.at, site, b"")
+    return _sites.setdefault(key, (ctypes.addressof(new), (new, frames)))

@@ -4,71 +4,58 @@
 All ranks make the same collective calls in the same order. Without ``async_op`` a call returns the
 result when it is there; with it, a Work, and until that is finished the arrays belong to the
 operation: do not write what is sent, do not touch what is received.
+
+The library implements Work and the methods that have no body. _comm.pyi has the types.
 """
 
 from __future__ import annotations
 
 import atexit
-import ctypes
 import weakref
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
+from typing import Protocol, TypeVar, runtime_checkable
 
-from . import _arrays, _errors, _recovery, _uncaught
-from ._handle import EXIT_SECONDS, Handle, Request, note_exit
-from ._library import Options
-from ._tables import BOOLEAN_OPS, DTYPES, Op
+from . import _native, _recovery, _stats
+from ._handle import EXIT_SECONDS, Handle, note_exit
+from ._library import binding
 
 _DESTROY_SECONDS = 30.0  # compared by identity: a caller's own 30.0 is a hard limit
 ANY_SOURCE = -1
+_T = TypeVar("_T", covariant=True)
 
 
-def _op(op: Op | str, v: _arrays.View, what: str) -> int:
-    """The library's reduction for elements of that kind.
+@runtime_checkable
+class Work(Protocol[_T]):
+    """A nonblocking operation. Dropping it does not stop it."""
 
-    Booleans: SUM, MAX and BOR are or; PROD, MIN and BAND are and.
-    """
-    try:
-        number = Op[op.upper()] if isinstance(op, str) else Op(op)
-    except (KeyError, ValueError):
-        raise _errors.Invalid(
-            f"{what}: op {op!r} is none of {', '.join(o.name.lower() for o in Op)}"
-        ) from None
-    if v.kind == "b":
-        if number is Op.AVG:
-            raise _errors.Unsupported(f"{what}: avg is not defined for booleans")
-        return BOOLEAN_OPS[number]
-    if v.kind == "c" and number not in (Op.SUM, Op.AVG):
-        raise _errors.Unsupported(
-            f"{what}: {number.name.lower()} is not defined for complex numbers"
-        )
-    return int(number)
+    def wait(self, timeout=None):
+        """Waits for the operation, and returns its result.
 
-
-class Work:
-    """An operation under way. Dropping it does not stop it."""
-
-    __slots__ = ("_request", "result", "_source")
-
-    def __init__(self, request: Request, result: Any, source: ctypes.c_int | None = None) -> None:
-        self._request, self.result, self._source = request, result, source
-
-    def wait(self, timeout: float | None = None) -> Any:
-        """The result, when it is there.
-
-        Raises the operation's failure; WaitExpired after ``timeout`` seconds, which harms nothing.
+        Raises its failure, or WaitExpired after ``timeout`` seconds, which leaves it in flight.
         """
-        self._request.wait(timeout)
-        return self.result
 
-    def test(self) -> bool:
-        """Has it finished, well or not? Moves things on and never waits. wait() then tells how."""
-        return self._request.poll()
+    def test(self):
+        """Returns whether the operation has ended, without blocking; wait() raises its failure."""
 
     @property
-    def source(self) -> int | None:
-        """Of a finished receive: the rank whose message it was."""
-        return None if self._source is None else self._source.value
+    def source(self):
+        """The rank that sent the message, once a receive has finished."""
+
+
+def wait_all(works, timeout=None):
+    """Waits for each Work, and returns the list of their results.
+
+    Raises the first failure, or WaitExpired after ``timeout`` seconds.
+    """
+    return _native.wait_all(works, timeout)
+
+
+def wait_any(works, timeout=None):
+    """Returns the index of a finished Work that no wait has returned yet, or None if none is left.
+
+    Raises that operation's failure, or WaitExpired after ``timeout`` seconds.
+    """
+    return binding().wait_any(works, timeout)
 
 
 _alive: weakref.WeakSet[Comm] = weakref.WeakSet()
@@ -88,8 +75,11 @@ class Comm:
     order of calls, the same on all ranks, is then the caller's affair.
     """
 
+    __slots__ = ("_queue", "__dict__", "__weakref__")  # the library reads the first slot
+
     def __init__(self, handle: Handle) -> None:
-        self._handle = handle
+        _native.install(Comm, _declared)
+        self._handle, self._queue = handle, handle.queue
         self.rank: int = handle.rank
         self.ranks: int = handle.ranks
         _alive.add(self)
@@ -108,263 +98,170 @@ class Comm:
 
     # ---- Collectives
 
+    @_native.method
     def all_reduce(
-        self,
-        array: Any,
-        op: Op | str = Op.SUM,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-        wire: str | None = None,
-        residual: Any = None,
-    ) -> Any:
-        """The reduction over ranks of ``array``, on every rank, of its shape.
+        self, array, op="sum", *, out=None, async_op=False, timeout=None, wire=None, residual=None
+    ):
+        """Reduces ``array`` over all ranks, and returns the result on each.
 
         ``out=array``: in place. ``wire``: how values travel between hosts, such as "int8"; None:
         as init() says. ``residual``: an array of f32 as long as ``array``, zeros at first. What
         rounding loses is kept there, and added by the next call that gets it.
         """
-        v = _arrays.view(array, "all_reduce: array", out is array)
-        out, o = self._out("all_reduce", out, array, v, v.shape, v.count)
-        lost = None if residual is None else self._residual(residual, v)
-        return self._go(
-            "hk_all_reduce",
-            (v.address, o.address, v.count, v.code, _op(op, v, "all_reduce")),
-            (v, o, lost),
-            out,
-            async_op,
-            timeout,
-            wire=wire,
-            residual=lost,
-        )
 
-    def all_gather(
-        self, array: Any, *, out: Any = None, async_op: bool = False, timeout: float | None = None
-    ) -> Any:
-        """Every rank's ``array`` in rank order: shape (ranks, *array.shape)."""
-        v = _arrays.view(array, "all_gather: array", out is array)
-        out, o = self._out(
-            "all_gather", out, array, v, (self.ranks, *v.shape), self.ranks * v.count
-        )
-        return self._go(
-            "hk_all_gather", (v.address, o.address, v.count, v.code), (v, o), out, async_op, timeout
-        )
+    @_native.method
+    def all_gather(self, array, *, out=None, async_op=False, timeout=None):
+        """Every rank's ``array`` in rank order: shape (ranks, *array.shape).
 
-    def reduce_scatter(
-        self,
-        array: Any,
-        op: Op | str = Op.SUM,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-        wire: str | None = None,
-    ) -> Any:
+        Python numbers give a list.
+        """
+
+    @_native.method
+    def reduce_scatter(self, array, op="sum", *, out=None, async_op=False, timeout=None, wire=None):
         """This rank's part of the reduction over ranks of ``array``, which is split along its first
         axis: shape (n / ranks, ...). ``wire``: as in all_reduce.
         """
-        v = _arrays.view(array, "reduce_scatter: array", out is array)
-        shape = self._part("reduce_scatter", v)
-        out, o = self._out("reduce_scatter", out, array, v, shape, v.count // self.ranks)
-        call = (v.address, o.address, v.count // self.ranks, v.code, _op(op, v, "reduce_scatter"))
-        return self._go("hk_reduce_scatter", call, (v, o), out, async_op, timeout, wire=wire)
 
-    def broadcast(
-        self, array: Any, root: int = 0, *, async_op: bool = False, timeout: float | None = None
-    ) -> Any:
-        """``array`` becomes the root's, in place, on every rank."""
-        v = _arrays.view(array, "broadcast: array", self.rank != root)
-        return self._go(
-            "hk_broadcast",
-            (v.address, v.address, v.count, v.code, root),
-            (v,),
-            array,
-            async_op,
-            timeout,
-        )
+    @_native.method
+    def broadcast(self, array, root=0, *, async_op=False, timeout=None):
+        """Overwrites ``array`` on every rank with the root's.
 
-    def reduce(
-        self,
-        array: Any,
-        root: int = 0,
-        op: Op | str = Op.SUM,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-        wire: str | None = None,
-    ) -> Any:
+        Returns the array or, for a scalar, the root's value.
+        """
+
+    @_native.method
+    def reduce(self, array, root=0, op="sum", *, out=None, async_op=False, timeout=None, wire=None):
         """The reduction over ranks of ``array``, on the root; None elsewhere.
 
         ``out`` counts on the root only. ``wire``: as in all_reduce.
         """
-        v = _arrays.view(array, "reduce: array", out is array and self.rank == root)
-        o = None
-        if self.rank == root:
-            out, o = self._out("reduce", out, array, v, v.shape, v.count)
-        call = (v.address, o.address if o else 0, v.count, v.code, _op(op, v, "reduce"), root)
-        return self._go("hk_reduce", call, (v, o), out if o else None, async_op, timeout, wire=wire)
 
-    def gather(
-        self,
-        array: Any,
-        root: int = 0,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-    ) -> Any:
+    @_native.method
+    def gather(self, array, root=0, *, out=None, async_op=False, timeout=None):
         """Every rank's ``array``, on the root: shape (ranks, *array.shape); None elsewhere.
 
-        ``out`` counts on the root only.
+        Python numbers give a list. ``out`` counts on the root only.
         """
-        v = _arrays.view(array, "gather: array", out is array and self.rank == root)
-        o = None
-        if self.rank == root:
-            out, o = self._out(
-                "gather", out, array, v, (self.ranks, *v.shape), self.ranks * v.count
-            )
-        call = (v.address, o.address if o else 0, v.count, v.code, root)
-        return self._go("hk_gather", call, (v, o), out if o else None, async_op, timeout)
 
-    def scatter(
-        self,
-        array: Any = None,
-        root: int = 0,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-    ) -> Any:
+    @_native.method
+    def scatter(self, array=None, root=0, *, out=None, async_op=False, timeout=None):
         """This rank's part of the root's ``array``, split along its first axis.
 
         Elsewhere ``out`` is needed, and ``array`` is not read.
         """
-        v = None
-        if self.rank == root:
-            v = _arrays.view(array, "scatter: array", out is array)
-            out, o = self._out(
-                "scatter", out, array, v, self._part("scatter", v), v.count // self.ranks
-            )
-        elif out is None:
-            raise _errors.Invalid(
-                f"rank {self.rank}: scatter: pass out= on ranks other than the root, to be filled"
-            )
-        else:
-            o = _arrays.view(out, "scatter: out", True)
-        return self._go(
-            "hk_scatter",
-            (v.address if v else 0, o.address, o.count, o.code, root),
-            (v, o),
-            out,
-            async_op,
-            timeout,
-        )
 
-    def all_to_all(
-        self, array: Any, *, out: Any = None, async_op: bool = False, timeout: float | None = None
-    ) -> Any:
+    @_native.method
+    def all_to_all(self, array, *, out=None, async_op=False, timeout=None):
         """Part q of ``array``, split along its first axis, goes to rank q; part q of the result is
-        from rank q. Not in place.
+        from rank q. ``out=array`` needs a temporary copy.
         """
-        v = _arrays.view(array, "all_to_all: array", out is array)
-        self._part("all_to_all", v)
-        out, o = self._out("all_to_all", out, array, v, v.shape, v.count)
-        return self._go(
-            "hk_all_to_all",
-            (v.address, o.address, v.count // self.ranks, v.code),
-            (v, o),
-            out,
-            async_op,
-            timeout,
-        )
 
-    def scan(
-        self,
-        array: Any,
-        op: Op | str = Op.SUM,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-    ) -> Any:
+    @_native.method
+    def scan(self, array, op="sum", *, out=None, async_op=False, timeout=None):
         """The reduction of ``array`` over ranks 0 to this one. ``out=array``: in place."""
-        v = _arrays.view(array, "scan: array", out is array)
-        out, o = self._out("scan", out, array, v, v.shape, v.count)
-        call = (v.address, o.address, v.count, v.code, _op(op, v, "scan"))
-        return self._go("hk_scan", call, (v, o), out, async_op, timeout)
 
-    def exscan(
-        self,
-        array: Any,
-        op: Op | str = Op.SUM,
-        *,
-        out: Any = None,
-        async_op: bool = False,
-        timeout: float | None = None,
-    ) -> Any:
+    @_native.method
+    def exscan(self, array, op="sum", *, out=None, async_op=False, timeout=None):
         """The reduction of ``array`` over the ranks before this one.
 
         Rank 0 gets None, and leaves ``out`` unchanged.
         """
-        v = _arrays.view(array, "exscan: array", out is array and self.rank > 0)
-        o = None
-        if self.rank > 0:
-            out, o = self._out("exscan", out, array, v, v.shape, v.count)
-        call = (v.address, o.address if o else 0, v.count, v.code, _op(op, v, "exscan"))
-        return self._go("hk_exscan", call, (v, o), out if o else None, async_op, timeout)
 
-    def barrier(self, *, async_op: bool = False, timeout: float | None = None) -> Any:
+    @_native.method
+    def barrier(self, *, async_op=False, timeout=None):
         """Returns when every rank has entered.
 
         A blocking barrier also waits for the collectives whose calls Ctrl-C has interrupted.
         """
-        _uncaught.note_current()
-        earlier = () if async_op else self._handle.pending_collectives()
-        work = self._go("hk_barrier", (), (), None, async_op, timeout)
-        for request in earlier:
-            request.wait(timeout)
-        return work
+
+    # ---- Unequal lengths
+
+    @_native.method
+    def all_gather_v(self, array, *, out=None, timeout=None):
+        """Concatenates the ranks' arrays along the first axis, whose lengths may differ."""
+
+    @_native.method
+    def gather_v(self, array, root=0, *, out=None, timeout=None):
+        """Like all_gather_v, on the root; None elsewhere."""
+
+    @_native.method
+    def scatter_v(self, arrays=None, root=0, *, out=None, timeout=None):
+        """Returns this rank's entry of the root's list of arrays, whose shapes may differ.
+
+        The root may instead pass one array, which is split as by numpy.array_split.
+        """
+
+    @_native.method
+    def all_to_all_v(self, arrays, *, timeout=None):
+        """Sends entry q of a list of arrays to rank q, and returns the list of those received.
+
+        They may differ only in the length of the first axis.
+        """
+
+    # ---- Objects
+
+    @_native.method
+    def broadcast_object(self, obj=None, root=0, *, timeout=None):
+        """Returns the root's ``obj`` on every rank."""
+
+    @_native.method
+    def all_gather_object(self, obj, *, timeout=None):
+        """Returns the list of every rank's ``obj``."""
+
+    @_native.method
+    def gather_object(self, obj, root=0, *, timeout=None):
+        """Returns the list of every rank's ``obj`` on the root; None elsewhere."""
+
+    @_native.method
+    def scatter_object(self, objects=None, root=0, *, timeout=None):
+        """Returns this rank's entry of the root's list."""
+
+    @_native.method
+    def send_object(self, obj, peer, tag=0, *, async_op=False, timeout=None):
+        """Sends ``obj`` to a recv_object of ``peer``."""
+
+    @_native.method
+    def recv_object(self, peer=ANY_SOURCE, tag=0, *, return_source=False, timeout=None):
+        """Returns the object of a send_object, or with ``return_source`` (object, sender)."""
 
     # ---- Point to point
 
-    def send(
-        self,
-        array: Any,
-        peer: int,
-        tag: int = 0,
-        *,
-        async_op: bool = False,
-        timeout: float | None = None,
-    ) -> Any:
-        """To ``peer``, matched in order by (source, tag).
+    @_native.method
+    def send(self, array, peer, tag=0, *, async_op=False, timeout=None):
+        """Sends ``array`` to ``peer``; messages with the same source and tag match in order.
 
         Finished when the receive has matched and the bytes have left.
         """
-        v = _arrays.view(array, "send: array")
-        return self._go(
-            "hk_send", (v.address, v.count, v.code, peer), (v,), None, async_op, timeout, tag
-        )
 
-    def recv(
-        self,
-        array: Any,
-        peer: int = ANY_SOURCE,
-        tag: int = 0,
-        *,
-        async_op: bool = False,
-        timeout: float | None = None,
-    ) -> Any:
-        """Fills ``array``, of the sender's count and type.
+    @_native.method
+    def recv(self, array, peer=ANY_SOURCE, tag=0, *, async_op=False, timeout=None):
+        """Receives into ``array``, which must have the sender's count and type.
 
         Returns the source's rank; with ``async_op`` a Work that has it as ``source``.
         """
-        v = _arrays.view(array, "recv: array", True)
-        source = ctypes.c_int(-1)
-        call = (v.address, v.count, v.code, peer)
-        work = self._go("hk_recv", call, (v, source), array, async_op, timeout, tag, source=source)
-        return work if async_op else source.value
+
+    @_native.method
+    def sendrecv(
+        self,
+        array,
+        dest,
+        source=ANY_SOURCE,
+        tag=0,
+        *,
+        out=None,
+        recv_tag=None,
+        async_op=False,
+        timeout=None,
+    ):
+        """Sends ``array`` to ``dest`` while it receives from ``source``, and returns what came.
+
+        That is ``out``, which may be ``array``, or else new and like ``array``. A ``dest`` or
+        ``source`` of None leaves out that half. ``recv_tag`` defaults to ``tag``.
+        """
+
+    def stats(self):
+        """Returns this rank's messages, bytes and times since the communicator was created."""
+        return _stats.read(self._handle)
 
     # ---- Other communicators
 
@@ -438,68 +335,5 @@ class Comm:
         self.destroy()
         return new
 
-    def _part(self, what: str, v: _arrays.View) -> tuple[int, ...]:
-        """The shape of one rank's part of an array that is split along its first axis."""
-        if not v.shape or v.shape[0] % self.ranks:
-            raise _errors.Invalid(
-                f"rank {self.rank}: {what}: an array of shape {v.shape} is not split by "
-                f"{self.ranks} ranks along its first axis"
-            )
-        return (v.shape[0] // self.ranks, *v.shape[1:])
 
-    def _out(
-        self, what: str, out: Any, like: Any, v: _arrays.View, shape: tuple[int, ...], count: int
-    ) -> tuple[Any, _arrays.View]:
-        """Where the result goes: ``out``, checked to hold ``count`` elements of v's type, or a new
-        array of ``shape``.
-        """
-        if out is like and count == v.count:
-            return out, v
-        if out is None:
-            out = _arrays.empty(like, shape)
-        o = _arrays.view(out, f"{what}: out", True)
-        if v.code != o.code or o.count != count:
-            raise _errors.Invalid(
-                f"rank {self.rank}: {what}: out has {o.count} elements of {DTYPES[o.code]}, "
-                "it needs "
-                f"{count} of {DTYPES[v.code]}"
-            )
-        return out, o
-
-    def _residual(self, residual: Any, v: _arrays.View) -> _arrays.View:
-        """Checked, since the library writes to it."""
-        lost = _arrays.view(residual, "all_reduce: residual", True)
-        if DTYPES[lost.code] != "f32" or lost.count != v.count:
-            raise _errors.Invalid(
-                f"rank {self.rank}: all_reduce: residual has {lost.count} elements of "
-                f"{DTYPES[lost.code]}, it needs {v.count} of f32"
-            )
-        return lost
-
-    def _go(
-        self,
-        name: str,
-        call: tuple[object, ...],
-        keep: object,
-        result: Any,
-        async_op: bool,
-        timeout: float | None,
-        tag: int = 0,
-        wire: str | None = None,
-        residual: _arrays.View | None = None,
-        source: ctypes.c_int | None = None,
-    ) -> Any:
-        handle = self._handle
-        function: Callable[..., int] = getattr(handle.lib.hold, name)
-        o = None
-        if timeout is not None or tag or wire is not None or residual or source is not None:
-            us = 0 if timeout is None else max(int(timeout * 1e6), 1)
-            o = Options(ctypes.sizeof(Options), us, None, tag)
-            o.source = None if source is None else ctypes.addressof(source)
-            o.wire = None if wire is None else wire.encode()
-            o.residual = None if residual is None else residual.address
-        options = None if o is None else ctypes.addressof(o)
-        if async_op:
-            return Work(handle.submit(function, *call, options=options, keep=keep), result, source)
-        handle.call(function, *call, options=options, keep=keep)
-        return result
+_declared = dict(vars(Comm))

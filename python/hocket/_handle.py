@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """One hk_comm and its unfinished operations: what Comm and the torch backend both stand on.
 
+Comm's operations are in the handle's queue, which is native: see _native. The rest of this text is
+about those of the torch backend.
+
 Every operation is issued with a request, without the GIL being given up, and then waited for: first
 for the moment that a message of a rank that is there takes, then in slices of 200 ms, without the
 GIL, so that Ctrl-C works. Until it is finished somebody must keep its buffers: the request does,
@@ -19,15 +22,16 @@ import ctypes
 import itertools
 import math
 import os
+import re
 import struct
 import sys
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, NoReturn
 
 from . import _call_site, _clock, _errors, _exit, _pending, _teardown, _threads, _uncaught
-from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, Routes, library
+from ._library import FROM_START, WAIT_EXPIRED, Frame, Library, Routes, binding, library
 
 SLICE_US = 200_000
 _FOREVER_US = (1 << 64) - 1
@@ -35,6 +39,7 @@ _POLL_SECONDS = 0.02
 _UNUSED = ctypes.c_int()
 _UNUSED_AT = ctypes.addressof(_UNUSED)
 _POLLED_IN_ORDER = 256  # up to this many requests, only the oldest is polled
+_UNEQUAL_LENGTHS = r": (all_gather|gather|scatter|all_to_all) #.* They differ in count\."
 EXIT_SECONDS = 2.0  # how long unfinished operations are waited for when the interpreter ends
 
 # Handles that are not destroyed. They keep the buffers of their operations, even if the program
@@ -87,7 +92,7 @@ def _finish_dropped() -> None:
         hook()
     report_deferred_exception()
     for handle in list(_handles):
-        if handle._pending and handle.pid == os.getpid():
+        if handle._unfinished() and handle.pid == os.getpid():
             handle.destroy(EXIT_SECONDS)
     _teardown.wait()
     if _handles:
@@ -123,6 +128,7 @@ class Handle:
     __slots__ = (
         "at",
         "open",
+        "queue",
         "rank",
         "ranks",
         "errors",
@@ -133,7 +139,6 @@ class Handle:
         "leaves",
         "keeps_threads_blocked",
         "error_suffixes",
-        "identity",
         "job_ranks",
         "_run",
         "_wait_now",
@@ -154,8 +159,6 @@ class Handle:
         self.at, self.open, self.errors, self.pid = at, True, errors, os.getpid()
         self.rank: int = self.lib.hold.hk_comm_rank(at)
         self.ranks: int = self.lib.hold.hk_comm_ranks(at)
-        # With more ranks than CPUs, waiting would take a time slice of another rank.
-        self.spins = self.ranks <= len(os.sched_getaffinity(0))
         self._run = self.lib.hold.hk_run
         self._wait_now = self.lib.hold.hk_wait_for
         self._wait_free = self.lib.free.hk_wait_for
@@ -163,13 +166,14 @@ class Handle:
         self._all_frames: list[Frame] = []  # those that no request has
         # Owns the unfinished requests. Only a request that has finished removes its entry.
         self._pending: dict[Frame, Request] = {}
+        self.queue = binding().queue(self, at, self._pending)
+        self.spins: bool = self.queue.spins
         self._to_poll: deque[Request] = deque()  # the order in which _sweep visits them
         self._lock = _threads.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
         self.keeps_threads_blocked = False
         self.error_suffixes: dict[int, str] = {}  # by status
-        self.identity = object()
         self.job_ranks: Sequence[int] = range(self.ranks)  # as its messages give them
         _handles.add(self)
         _call_site.set_folders()
@@ -201,12 +205,43 @@ class Handle:
             f"rank {self.rank}: this communicator has been destroyed"
         )
 
+    def expire(self, seconds: float | None) -> NoReturn:
+        """Ends a wait that has left its operation unfinished."""
+        if os.getpid() != self.pid:
+            raise self.errors[_errors.Forked.status](
+                f"rank {self.rank}: a request of the parent was used in a child of fork"
+            )
+        raise self.errors[WAIT_EXPIRED](
+            f"rank {self.rank}: the operation was not finished after {seconds:g} s; it goes on"
+        )
+
+    # The queue calls the next four methods.
+
+    def failure(self, status: int) -> _errors.Error:
+        error = self.error(status)
+        if found := re.search(_UNEQUAL_LENGTHS, text := str(error)):
+            return type(error)(f"{text.rstrip('.')}. For unequal lengths, use {found[1]}_v")
+        return error
+
+    def fail(self, error: _errors.Error) -> NoReturn:
+        """Raises a copy: a traceback would form a cycle with the work, which no collector sees."""
+        hold_daemon_thread()
+        raise type(error)(*error.args)
+
+    def refuse_call(self) -> NoReturn:
+        self.fail(self.gone())
+
+    def before_barrier(self, blocks: bool) -> list[Request]:
+        """Returns what the barrier waits for as well."""
+        _uncaught.note_current()
+        return self.pending_collectives() if blocks else []
+
     def derive(self, function: Callable[..., int], *arguments: object) -> Handle | None:
         """Returns the communicator, if any, that ``function(comm, *arguments, &new)`` creates."""
         if not self.at:
             raise self.gone()
         new = ctypes.c_void_p()
-        _call_site.record(self)
+        self.queue.record_call_site()
         if status := function(self.at, *arguments, ctypes.addressof(new)):
             raise self.error(status)
         return Handle(new.value, self.errors) if new.value else None
@@ -234,7 +269,7 @@ class Handle:
         try:
             if not self.open:
                 raise self.gone()
-            _call_site.record(self)
+            self.queue.record_call_site()
             record = function.record
             if record is not None:
                 pack, code = record
@@ -289,8 +324,12 @@ class Handle:
         if function and (request := self._pending.get(frame)):
             request.is_collective = not function.__name__.startswith(("hk_send", "hk_recv"))
 
+    def _unfinished(self) -> list[Request]:
+        """Includes the works of the queue, which have the same attributes, poll and outlast."""
+        return [*self._pending.copy().values(), *self.queue.pending()]
+
     def pending_collectives(self) -> list[Request]:
-        return [request for request in self._pending.copy().values() if request.is_collective]
+        return [request for request in self._unfinished() if request.is_collective]
 
     def submit(
         self,
@@ -309,7 +348,7 @@ class Handle:
         try:
             if not self.open:
                 raise self.gone()
-            _call_site.record(self)
+            self.queue.record_call_site()
             status = function(*arguments, self.at, options, frame.place)
             if status:
                 raise self.error(status)
@@ -338,7 +377,7 @@ class Handle:
             self._drop(frame)
             raise self.gone()
         try:
-            _call_site.record(self)
+            self.queue.record_call_site()
             status = hold.hk_group_start(self.at)
             if status:
                 raise self.error(status)
@@ -433,7 +472,7 @@ class Handle:
 
     def pending_calls(self) -> list[_pending.Call]:
         calls = set() if (backend := self.backend) is None else backend.pending_calls()
-        for request in self._pending.copy().values():
+        for request in self._unfinished():
             calls.add((request.sends, request.is_collective, request.issuer, request.waiter))
         return [_pending.Call(*call) for call in calls]
 
@@ -482,7 +521,7 @@ class Handle:
         """
         begin = _clock.now()
         finished = self.backend is None or bool(self.backend.finish(seconds, collectives))
-        for request in list(self._pending.copy().values()):
+        for request in self._unfinished():
             own = collectives if request.is_collective else 0.0
             left = max(0.0, begin + max(seconds, own) - _clock.now())
             finished &= request.outlast(left if left < math.inf else None) or request.poll()
@@ -508,6 +547,7 @@ class Handle:
             if self not in _handles or not self._finish_or_abort(seconds, deliver):
                 return
             self.open = False
+            self.queue.close()
             if not self._frames_back() or not self._finish_or_abort(seconds, deliver):
                 return
             if last is not None:
@@ -719,15 +759,7 @@ class Request:
             finally:
                 self.waiter = 0
         if not self.done:
-            handle = self._handle
-            if os.getpid() != handle.pid:
-                raise handle.errors[_errors.Forked.status](
-                    f"rank {handle.rank}: a request of the parent was used in a child of fork"
-                )
-            raise handle.errors[WAIT_EXPIRED](
-                f"rank {handle.rank}: the operation was not finished after {seconds:g} s; "
-                "it goes on"
-            )
+            self._handle.expire(seconds)
         if self._failure is not None:
             hold_daemon_thread()
             raise self._failure

@@ -9,12 +9,15 @@ nothing, getting it back from a thread that computes costs up to 5 ms.
 from __future__ import annotations
 
 import ctypes
+import functools
+import importlib
 import os
 import platform
 import struct
 import sys
 from ctypes import c_char_p, c_int, c_size_t, c_uint64, c_void_p
 from pathlib import Path
+from types import SimpleNamespace
 
 from . import _errors, _threads
 
@@ -187,8 +190,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_mismatch_lines": (c_char_p, [_P]),
     "hk_tool_python_folders": (None, [c_char_p] * 4),
     "hk_tool_python_site_add": (_I, [_P, c_char_p, _I, c_char_p]),
-    "hk_tool_python_call_site": (None, [_P, _P, c_char_p]),
-    "hk_tool_python_stack_key": (c_uint64, []),
+    "hk_tool_python_binding": (ctypes.py_object, [ctypes.py_object]),
     "hk_tool_python_interrupt": (None, []),
     "hk_tool_python_check_interrupt": (None, [_I]),
     "hk_tool_python_monitor_start": (None, [_P, _I]),
@@ -207,6 +209,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_mem_deregister": (_I, [_P, _P]),
     "hk_comm_rank": (_I, [_P]),
     "hk_comm_ranks": (_I, [_P]),
+    "hk_stats": (_I, [_P, _P]),
     "hk_all_reduce": (_I, [_P, _P, _N, _I, _OP, *_TAIL]),
     "hk_all_gather": (_I, [_P, _P, _N, _I, *_TAIL]),
     "hk_reduce_scatter": (_I, [_P, _P, _N, _I, _OP, *_TAIL]),
@@ -215,8 +218,6 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_gather": (_I, [_P, _P, _N, _I, _I, *_TAIL]),
     "hk_scatter": (_I, [_P, _P, _N, _I, _I, *_TAIL]),
     "hk_all_to_all": (_I, [_P, _P, _N, _I, *_TAIL]),
-    "hk_scan": (_I, [_P, _P, _N, _I, _OP, *_TAIL]),
-    "hk_exscan": (_I, [_P, _P, _N, _I, _OP, *_TAIL]),
     "hk_all_gather_v": (_I, [_P, _P, _P, _P, _I, *_TAIL]),
     "hk_reduce_scatter_v": (_I, [_P, _P, _P, _P, _I, _OP, *_TAIL]),
     "hk_all_to_all_v": (_I, [_P, _P, _P, _P, _P, _P, _I, *_TAIL]),
@@ -298,6 +299,13 @@ def library() -> Library:
             if _loaded is None:
                 _loaded = _load()
     return _loaded
+
+
+@functools.cache
+def binding() -> SimpleNamespace:
+    """Returns the functions of src/inspect/python/binding/module.c."""
+    found = library().hold.hk_tool_python_binding(importlib.import_module("._native", __package__))
+    return SimpleNamespace(**{function.__name__: function for function in found})
 
 
 def check(status: int, errors: dict[int, type[_errors.Error]] = _errors.BY_STATUS) -> None:

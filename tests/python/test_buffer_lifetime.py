@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """An operation keeps its buffers alive, and never writes to an immutable one."""
 
+import ctypes
 import gc
 import threading
 import weakref
@@ -11,6 +12,8 @@ from ranks import run, say, wait_until
 
 import hocket
 from hocket._handle import Request
+from hocket._library import Options
+from hocket._tables import CODES
 
 
 class Temporary:
@@ -86,21 +89,33 @@ def send_and_drop(comm, peer, tag=0):
     return weakref.ref(x)
 
 
+def submit_and_drop(comm, peer, tag=0):
+    """As the torch backend sends."""
+    handle, x, options = comm._handle, np.full(64, 7.0), Options(ctypes.sizeof(Options), tag=tag)
+    arguments = x.ctypes.data, 64, CODES["f64"], peer
+    handle.submit(handle.lib.hold.hk_send, *arguments, options=ctypes.addressof(options), keep=x)
+    return weakref.ref(x)
+
+
+def submit_barrier(comm):
+    comm._handle.submit(comm._handle.lib.hold.hk_barrier)
+
+
 def post_during_a_poll(*_):
     poll, sent = Request.poll, []
 
     def poll_then_switch_threads(request):
         Request.poll = poll
         done = poll(request)
-        thread = threading.Thread(target=lambda: sent.append(send_and_drop(comm, 0)))
+        thread = threading.Thread(target=lambda: sent.append(submit_and_drop(comm, 0)))
         thread.start()
         thread.join()
         return done
 
     with hocket.init() as comm:
-        comm.barrier(async_op=True)
+        submit_barrier(comm)
         Request.poll = poll_then_switch_threads
-        sent.append(send_and_drop(comm, 0))
+        sent.append(submit_and_drop(comm, 0))
         assert [x() is not None for x in sent] == [True, True]
         for _ in sent:
             assert (comm.recv(np.zeros(64), async_op=True).wait() == 7).all()
@@ -128,21 +143,26 @@ def test_a_dropped_communicator_keeps_its_buffers(tmp_path):
     run(2, tmp_path, drop_the_communicator)
 
 
-def post_many(*_):
+def post_many(_rank, _ranks, _place, send, barrier):
     poll, polled, count = Request.poll, [], 600
     Request.poll = lambda request: polled.append(None) or poll(request)
     with hocket.init() as comm:
-        works = [comm.recv(np.zeros(64), async_op=True) for _ in range(count)]
+        for _ in range(count):
+            send(comm, 0)
         assert len(polled) <= count
-        sent = send_and_drop(comm, 0, tag=1)
+        sent = send(comm, 0, tag=1)
         comm.recv(np.zeros(64), tag=1)
         for _ in range(2 * count):
-            comm.barrier(async_op=True)
+            barrier(comm)
         assert sent() is None
-        for work in works:
-            send_and_drop(comm, 0)
-            assert (work.wait() == 7).all()
+        for _ in range(count):
+            assert (comm.recv(np.zeros(64), async_op=True).wait() == 7).all()
 
 
-def test_posting_polls_few_requests_and_releases_finished_ones(tmp_path):
-    run(1, tmp_path, post_many)
+@pytest.mark.parametrize(
+    "calls",
+    [(send_and_drop, lambda comm: comm.barrier(async_op=True)), (submit_and_drop, submit_barrier)],
+    ids=["work", "request"],
+)
+def test_posting_polls_few_requests_and_releases_finished_ones(tmp_path, calls):
+    run(1, tmp_path, post_many, *calls)

@@ -167,8 +167,7 @@ def kinds(rank, ranks, place):
     assert (comm.all_reduce(np.full(2, (rank + 1) * (1 + 2j))) == total * (1 + 2j)).all()
     assert (comm.all_reduce(np.array([rank == 0, False])) == [True, False]).all()
     assert comm.all_reduce(np.zeros((0, 3))).shape == (0, 3)
-    with pytest.raises(hocket.Invalid, match="not contiguous"):
-        comm.all_reduce(np.zeros((4, 4))[:, ::2])
+    assert (comm.all_reduce(np.eye(4)[:, ::2]) == ranks * np.eye(4)[:, ::2]).all()
     with pytest.raises(hocket.Invalid, match="not writable"):
         comm.all_reduce(np.zeros(3), out=bytes(24))
     with pytest.raises(hocket.Invalid, match="out has 2 elements of f64, it needs 3 of f64"):
@@ -219,7 +218,7 @@ def work(rank, ranks, place):
 
 
 def polled_during_a_wait(rank, ranks, place):
-    """The copy to the output runs once, and test() reports no completion before its end."""
+    """The copy to the output runs once, and poll() reports no completion before its end."""
     with hocket.init() as comm:
         copying, resume, copies = threading.Event(), threading.Event(), []
 
@@ -229,16 +228,17 @@ def polled_during_a_wait(rank, ranks, place):
                 copying.set()
                 resume.wait(LIMIT_S)
 
-        pending = comm.recv(np.zeros(1), 1 - rank, async_op=True)
-        pending._request._post = copy
+        handle, x = comm._handle, np.zeros(1)
+        arguments = x.ctypes.data, 1, _tables.CODES["f64"], 1 - rank
+        pending = handle.submit(handle.lib.hold.hk_recv, *arguments, keep=x, post=copy)
         waiter = threading.Thread(target=pending.wait)
         waiter.start()
         comm.send(np.ones(1), 1 - rank)
         assert copying.wait(LIMIT_S)
-        early = pending.test()
+        early = pending.poll()
         resume.set()
         waiter.join()
-        assert (early, pending.test(), len(copies)) == (False, True, 1)
+        assert (early, pending.poll(), len(copies)) == (False, True, 1)
 
 
 def test_a_poll_does_not_overtake_a_waiting_thread(tmp_path):
@@ -300,7 +300,7 @@ def aborted(rank, ranks, place):
     comm = hocket.init()
     file_barrier(rank, range(ranks), place)
     if rank == 0:
-        when_blocked(lambda: comm._handle._pending, comm.abort)
+        when_blocked(comm._handle.pending_calls, comm.abort)
     begin = time.monotonic()
     with pytest.raises(hocket.Aborted):
         comm.recv(np.zeros(1), (rank + 1) % ranks)
@@ -336,7 +336,7 @@ def interrupted(rank, ranks, place):
     comm = hocket.init()
     x = np.full(1 << 22, float(rank))  # takes much longer than the barrier
     if rank == 0:
-        when_blocked(lambda: comm._handle._pending, ctrl_c)
+        when_blocked(comm._handle.pending_calls, ctrl_c)
         with pytest.raises(KeyboardInterrupt):
             comm.all_reduce(x, out=x)
         say(place)
@@ -371,7 +371,7 @@ def destroyed_meanwhile(rank, ranks, place):
     world = hocket.init()
     comm = world.dup()
     handle, run, x = comm._handle, comm._handle._run, np.full(4, rank)
-    inside, go, results = threading.Event(), threading.Event(), []
+    inside, go = threading.Event(), threading.Event()
 
     def held_up(frame):
         inside.set()
@@ -379,7 +379,8 @@ def destroyed_meanwhile(rank, ranks, place):
         return run(frame)
 
     handle._run = held_up
-    caller = threading.Thread(target=lambda: results.append(comm.all_reduce(x)))
+    arguments = x.ctypes.data, x.ctypes.data, 4, _tables.CODES["i64"], hocket.SUM
+    caller = threading.Thread(target=handle.call, args=(handle.lib.hold.hk_all_reduce, *arguments))
     caller.start()
     assert inside.wait(20)
     destroyer = threading.Thread(target=comm.destroy)
@@ -392,7 +393,7 @@ def destroyed_meanwhile(rank, ranks, place):
     go.set()
     for thread in (caller, destroyer):
         thread.join(20)
-    assert not handle.at and (results[0] == ranks * (ranks - 1) // 2).all()
+    assert not handle.at and (x == ranks * (ranks - 1) // 2).all()
     world.barrier()
     world.destroy()
 

@@ -18,10 +18,11 @@ from ray.util.collective.collective_group.base_collective_group import BaseGroup
 from .. import _arrays
 from .._bootstrap import init
 from .._errors import Invalid, Unsupported
+from .._tables import Op
 from ._store import connect
 
 BACKEND = "HOCKET"
-_OPS = {"SUM": "sum", "PRODUCT": "prod", "MIN": "min", "MAX": "max"}
+_OPS = {"SUM": Op.SUM, "PRODUCT": Op.PROD, "MIN": Op.MIN, "MAX": Op.MAX}
 _options: dict[str, dict[str, Any]] = {}  # by group name
 
 
@@ -38,8 +39,8 @@ def set_group_options(group_name: str = "default", **options: Any) -> None:
     _options[group_name] = options
 
 
-def _op(options: Any) -> str:
-    return "sum" if options is None else _OPS[options.reduceOp.name]
+def _op(options: Any) -> Op:
+    return Op.SUM if options is None else _OPS[options.reduceOp.name]
 
 
 def _timeout(options: Any) -> float | None:
@@ -151,7 +152,7 @@ class Group(BaseGroup):  # type: ignore[misc]
             for index, part in enumerate(parts):
                 what = f"rank {self.rank}: {call}: tensor_list[{index}]"
                 view = _arrays.view(stack.enter_context(_contiguous(part, what, write)), what)
-                if (view.shape, view.code, view.kind) != (wanted.shape, wanted.code, wanted.kind):
+                if (view.shape, view.element) != (wanted.shape, wanted.element):
                     raise Invalid(
                         f"{what} has shape {view.shape} and type {part.dtype}: pass the shape and "
                         f"type of tensor, {wanted.shape} and {like.dtype}"

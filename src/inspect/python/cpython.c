@@ -16,9 +16,13 @@ static void find_functions(void)
         {&api.PyGC_Disable, "PyGC_Disable", true},
         {&api.PyGC_Enable, "PyGC_Enable", true},
         {&api.PyFrame_GetLasti, "PyFrame_GetLasti", true},
+        {&api.PyCriticalSection_Begin, "PyCriticalSection_Begin", true},
+        {&api.PyCriticalSection_End, "PyCriticalSection_End", true},
         {&api.PyExc_BaseException, "PyExc_BaseException", false},
         {&api.PyExc_KeyboardInterrupt, "PyExc_KeyboardInterrupt", false},
         {&api.PyExc_SystemExit, "PyExc_SystemExit", false},
+        {&api.PyExc_TypeError, "PyExc_TypeError", false},
+        {&api.none, "_Py_NoneStruct", false},
         HKI_CPYTHON_FUNCTIONS(REQUIRED)};
     is_found = hki_library_functions(RTLD_DEFAULT, functions, HKI_COUNT(functions));
 }

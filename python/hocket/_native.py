@@ -1,0 +1,93 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Connects to src/inspect/python/binding, which implements Comm's operations and Work.
+
+The library calls the hooks below by name, for what is rare or what it remembers.
+"""
+
+from __future__ import annotations
+
+import functools
+import importlib
+import inspect
+import operator
+import pickle
+from collections.abc import Callable, Iterable
+from typing import Any, NoReturn, TypeVar, cast
+
+from . import _arrays, _call_site, _clock, _errors, _threads
+from ._library import binding
+from ._tables import BOOLEAN_OPS, Op
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+
+def method(declaration: _F) -> _F:
+    """Marks a method that the library implements. The library is not loaded before install()."""
+
+    @functools.wraps(declaration)
+    def call(*arguments: object, **keywords: object) -> object:
+        return vars(call)["native"](*arguments, **keywords)  # only for an early reference
+
+    vars(call)["native"] = None
+    return cast(_F, call)
+
+
+def install(cls: type, declared: dict[str, Any]) -> None:
+    """Replaces the marked methods among ``declared``, unless the program has replaced them."""
+    for name, call in declared.items():
+        if getattr(call, "native", True) is None:
+            signature = str(inspect.signature(call)).replace("self", "$self", 1)
+            doc = f"{name}{signature}\n--\n\n{inspect.getdoc(call)}"
+            call.native = binding().method(cls, name, doc)
+            if vars(cls).get(name) is call:
+                setattr(cls, name, call.native)
+
+
+def wait_all(works: Iterable[Any], timeout: float | None) -> list[Any]:
+    if timeout is None:
+        return [work.wait() for work in works]
+    end = _clock.now() + timeout
+    return [work.wait(max(end - _clock.now(), 0.0)) for work in works]
+
+
+# ---- Hooks
+
+form_of = _arrays.form_of
+element_of_dtype = _arrays.element_of_dtype
+element_of_format = _arrays.element_of_format
+empty = _arrays.empty
+site = _call_site.site
+is_main_thread = _threads.is_main
+
+
+def constants() -> tuple[type, type, int]:
+    return _errors.Invalid, _errors.Unsupported, object.__basicsize__
+
+
+def imported(module: str, name: str) -> object:
+    return getattr(importlib.import_module(module), name)
+
+
+def pickling() -> tuple[object, str, tuple[str], object]:
+    return pickle, "dumps", ("buffer_callback",), pickle.loads
+
+
+def loads(data: bytearray, buffers: list[bytearray]) -> object:
+    return pickle.loads(data, buffers=buffers)
+
+
+def op_of(op: Any) -> int:
+    """Returns the hk_redop, and above it the one for booleans. Returns 0 for an unknown op."""
+    try:
+        found = Op[op.upper()] if isinstance(op, str) else Op(operator.index(op))
+    except (KeyError, TypeError, ValueError):
+        return 0
+    return found | BOOLEAN_OPS.get(found, found) << 16
+
+
+def view(array: object, rank: int, call: str, name: str, write: bool) -> _arrays.View:
+    return _arrays.view(array, f"rank {rank}: {call}: {name}", write)
+
+
+def refuse_output(array: object, rank: int, call: str, name: str) -> NoReturn:
+    raise _arrays.read_only(f"rank {rank}: {call}: {name}", array)

@@ -1,0 +1,211 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "inspect/python/binding/array.h"
+
+#define NPY_WRITEABLE 0x400
+
+/* The start of PyArrayObject_fields, which is the same in NumPy 1 and 2. Reading it is much faster
+ * than the buffer protocol, which also lacks types such as datetime64. */
+typedef struct ndarray_fields {
+    void *data;
+    int ndim;
+    const ptrdiff_t *shape, *strides;
+    void *base, *dtype;
+    int flags;
+} ndarray_fields;
+
+static hki_py_cache forms = {.hook = "form_of"}, dtypes = {.hook = "element_of_dtype"};
+static int64_t formats[128]; /* the elements of the buffer protocol's one-letter formats, or 0 */
+
+/* NULL strides are those of C order. */
+static void set_layout(hki_py_array *a, void *data, int ndim, const ptrdiff_t *shape,
+                       const ptrdiff_t *strides)
+{
+    bool is_dense = !((uintptr_t)data & (hki_dtype_size(a->element.dtype) - 1));
+    size_t items = 1;
+    for (int i = ndim - 1; i >= 0; i--) {
+        const ptrdiff_t dense_stride = (ptrdiff_t)(items * a->element.bytes);
+        a->shape[i] = shape[i];
+        a->strides[i] = strides ? strides[i] : dense_stride;
+        is_dense &= shape[i] == 1 || a->strides[i] == dense_stride;
+        items *= (size_t)shape[i];
+    }
+    a->data = data;
+    a->ndim = ndim;
+    a->items = items;
+    a->is_dense = is_dense || !items;
+}
+
+/* Each describe_* returns whether the memory is writable, or -1 after an exception. */
+
+static int describe_ndarray(hki_py_array *a, void *object)
+{
+    const ndarray_fields *fields = hki_py_body(object);
+    if ((a->element.bits = hki_py_cache_get(&dtypes, fields->dtype)) < 0) return -1;
+    a->numpy_dtype = fields->dtype;
+    set_layout(a, fields->data, fields->ndim, fields->shape, fields->strides);
+    return (fields->flags & NPY_WRITEABLE) != 0;
+}
+
+static int describe_buffer(hki_py_array *a, hki_py_buffer *b)
+{
+    const char *format = b->format ? b->format : "B";
+    const uint8_t letter = (uint8_t)*format;
+    int64_t *known = letter && letter < HKI_COUNT(formats) && !format[1] ? &formats[letter] : NULL;
+    if (known) a->element.bits = *known;
+    if (!known || !*known || a->element.bytes != b->itemsize)
+        a->element.bits = hki_py_take_number(
+            HKI_PY_HOOK("element_of_format", "yn", format, b->itemsize));
+    if (a->element.bits < 0) return -1;
+    if (known) *known = a->element.bits;
+    const ptrdiff_t one = 1;
+    set_layout(a, b->buf, b->ndim ? b->ndim : 1, b->ndim ? b->shape : &one,
+               b->ndim ? b->strides : NULL);
+    return !b->readonly;
+}
+
+/* `view` is an _arrays.View, whose hook has checked that it is writable. */
+static int describe_view(hki_py_array *a, void *view)
+{
+    void *data, *shape, *strides, *owner;
+    if (!view ||
+        !hki_py.PyArg_ParseTuple(view, "KLOOO", &data, &a->element.bits, &shape, &strides, &owner))
+        return -1;
+    const int ndim = (int)hki_min((size_t)hki_py.PyTuple_Size(shape), HKI_MAX_AXES);
+    const bool has_strides = strides != hki_py.none;
+    for (int i = 0; i < ndim; i++) {
+        a->shape[i] = hki_py.PyLong_AsLong(hki_py.PyTuple_GetItem(shape, i));
+        if (has_strides) a->strides[i] = hki_py.PyLong_AsLong(hki_py.PyTuple_GetItem(strides, i));
+    }
+    if (hki_py.PyErr_Occurred()) return -1;
+    set_layout(a, data, ndim, a->shape, has_strides ? a->strides : NULL);
+    return 1;
+}
+
+void hki_py_describe_number(hki_py_array *a, hki_py_owner *owner, hki_py_form form)
+{
+    static const hki_py_element elements[] = {
+        [HKI_PY_BOOL] = {.dtype = HK_U8, .kind = 'b', .bytes = 1},
+        [HKI_PY_INT] = {.dtype = HK_I64, .kind = 'i', .bytes = 8},
+        [HKI_PY_FLOAT] = {.dtype = HK_F64, .kind = 'f', .bytes = 8},
+        [HKI_PY_COMPLEX] = {.dtype = HK_F64, .kind = 'c', .bytes = 16}};
+    a->form = form;
+    a->element = elements[form];
+    a->numpy_dtype = NULL;
+    set_layout(a, &owner->scalar, 0, NULL, NULL);
+}
+
+static bool read_number(hki_py_scalar *scalar, hki_py_form form, void *object)
+{
+    if (form == HKI_PY_BOOL) {
+        scalar->boolean = (uint8_t)hki_py.PyObject_IsTrue(object);
+    } else if (form == HKI_PY_INT) {
+        scalar->integer = hki_py.PyLong_AsLongLong(object);
+        return scalar->integer != -1 || !hki_py.PyErr_Occurred();
+    } else if (form == HKI_PY_FLOAT) {
+        scalar->parts[0] = hki_py.PyFloat_AsDouble(object);
+    } else {
+        scalar->parts[0] = hki_py.PyComplex_RealAsDouble(object);
+        scalar->parts[1] = hki_py.PyComplex_ImagAsDouble(object);
+    }
+    return true;
+}
+
+void *hki_py_number(hki_py_form form, const void *data)
+{
+    const double *parts = data;
+    return form == HKI_PY_BOOL    ? hki_py.PyBool_FromLong(*(const uint8_t *)data)
+           : form == HKI_PY_INT   ? hki_py.PyLong_FromLongLong(*(const int64_t *)data)
+           : form == HKI_PY_FLOAT ? hki_py.PyFloat_FromDouble(parts[0])
+                                  : hki_py.PyComplex_FromDoubles(parts[0], parts[1]);
+}
+
+/* Calls a function of NumPy. `b` may be NULL. */
+static void *call_numpy(void **function, const char *name, void *a, void *b)
+{
+    if (!*function) *function = HKI_PY_HOOK("imported", "ss", "numpy", name);
+    return *function ? hki_py.PyObject_CallFunctionObjArgs(*function, a, b, NULL) : NULL;
+}
+
+static int describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is_written,
+                    hki_py_context context, const char *name)
+{
+    static void *asarray;
+    switch (a->form) {
+    case HKI_PY_NDARRAY:
+        return describe_ndarray(a, owner->object = hki_py_ref(object));
+    case HKI_PY_NUMPY_SCALAR:
+        owner->object = call_numpy(&asarray, "asarray", object, NULL);
+        return owner->object && describe_ndarray(a, owner->object) >= 0 ? 0 : -1;
+    case HKI_PY_BUFFER:
+        if (hki_py.PyObject_CheckBuffer(object) &&
+            !hki_py.PyObject_GetBuffer(object, &owner->buffer, HKI_PYBUF_RECORDS_RO))
+            return describe_buffer(a, &owner->buffer);
+        hki_py.PyErr_Clear(); /* the hook explains it */
+        __attribute__((fallthrough));
+    case HKI_PY_SEQUENCE:
+    case HKI_PY_OTHER:
+        owner->object = HKI_PY_HOOK("view", "Oissi", object, context.rank, context.call, name,
+                                    is_written);
+        return describe_view(a, owner->object);
+    default:
+        hki_py_describe_number(a, owner, a->form);
+        if (read_number(&owner->scalar, a->form, object)) return 0;
+        hki_py_raise(hki_py_state.invalid, context,
+                     "%s is an integer of more than 64 bits: use all_gather_object", name);
+        return -1;
+    }
+}
+
+int64_t hki_py_form_of(void *object) { return hki_py_cache_get(&forms, hki_py_type(object)); }
+
+bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is_written,
+                     hki_py_context context, const char *name)
+{
+    const int64_t form = hki_py_form_of(object);
+    if (form < 0) return false;
+    a->form = (hki_py_form)form;
+    a->numpy_dtype = NULL;
+    const int is_writable = describe(a, owner, object, is_written, context, name);
+    if (is_writable < 0) return false;
+    if (HKI_UNLIKELY(a->element.kind == 'O'))
+        return HKI_PY_INVALID(context,
+                              "%s holds references to objects, which are none of i8 to f64 and "
+                              "mean nothing to other ranks: use a call such as broadcast_object",
+                              name);
+    if (is_writable || !is_written) return true;
+    hki_py.Py_DecRef(
+        HKI_PY_HOOK("refuse_output", "Oiss", object, context.rank, context.call, name));
+    return false;
+}
+
+void hki_py_owner_release(hki_py_owner *owner)
+{
+    if (owner->buffer.obj) hki_py.PyBuffer_Release(&owner->buffer);
+    hki_py_clear(&owner->object);
+}
+
+void *hki_py_shape(const hki_py_array *a)
+{
+    void *lengths = hki_py.PyTuple_New(a->ndim);
+    for (int i = 0; lengths && i < a->ndim; i++) {
+        void *length = hki_py.PyLong_FromLongLong(a->shape[i]);
+        if (!length || hki_py.PyTuple_SetItem(lengths, i, length)) hki_py_clear(&lengths);
+    }
+    return lengths;
+}
+
+void *hki_py_numpy_empty(void *shape, void *dtype)
+{
+    static void *empty;
+    return call_numpy(&empty, "empty", shape, dtype);
+}
+
+void *hki_py_empty(const hki_py_array *like, void *object)
+{
+    void *shape = hki_py_shape(like);
+    if (!shape) return NULL;
+    void *array = like->numpy_dtype ? hki_py_numpy_empty(shape, like->numpy_dtype)
+                                    : HKI_PY_HOOK("empty", "OO", object, shape);
+    hki_py.Py_DecRef(shape);
+    return array;
+}

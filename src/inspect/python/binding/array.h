@@ -1,0 +1,81 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Finds the memory of an argument: a NumPy array, a buffer, a scalar, or what a hook describes. */
+#ifndef HKI_BINDING_ARRAY_H
+#define HKI_BINDING_ARRAY_H
+
+#include "inspect/python/binding/runtime.h"
+#include "inspect/python/binding/strided.h"
+
+/* An element type, as _arrays.element packs it. */
+typedef union hki_py_element {
+    int64_t bits;
+    struct {
+        uint8_t dtype; /* hk_dtype; a complex number is two */
+        char kind;     /* NumPy's. 'V' is any that can only be moved, as bytes; 'O' has pointers */
+        uint16_t hash; /* tells those of kind 'V' apart */
+        uint32_t bytes;
+    };
+} hki_py_element;
+
+/* In the order of _arrays.Form. */
+typedef enum hki_py_form {
+    HKI_PY_OTHER,
+    HKI_PY_SEQUENCE,
+    HKI_PY_NDARRAY,
+    HKI_PY_NUMPY_SCALAR,
+    HKI_PY_BUFFER,
+    HKI_PY_BOOL,
+    HKI_PY_INT,
+    HKI_PY_FLOAT,
+    HKI_PY_COMPLEX
+} hki_py_form;
+
+typedef union hki_py_scalar {
+    uint8_t boolean;
+    int64_t integer;
+    double parts[2];
+} hki_py_scalar;
+
+/* Keeps memory in place. It starts as zeros, and must not move. */
+typedef struct hki_py_owner {
+    void *object;
+    hki_py_buffer buffer;
+    hki_py_scalar scalar;
+} hki_py_owner;
+
+/* Valid during one call. */
+typedef struct hki_py_array {
+    hki_py_form form;
+    hki_py_element element;
+    void *data;
+    void *numpy_dtype; /* borrowed; NULL for other forms */
+    size_t items;
+    bool is_dense; /* in C order, and aligned */
+    int ndim;
+    ptrdiff_t shape[HKI_MAX_AXES + 1], strides[HKI_MAX_AXES];
+} hki_py_array;
+
+/* Returns an hki_py_form, or -1 after an exception. */
+int64_t hki_py_form_of(void *object);
+/* `name` is that of the argument. Release the owner after a failure too. */
+bool hki_py_describe(hki_py_array *, hki_py_owner *, void *object, bool is_written, hki_py_context,
+                     const char *name);
+void hki_py_owner_release(hki_py_owner *);
+/* Returns a new array of the shape of `like`, and the library and element type of `object`. */
+void *hki_py_empty(const hki_py_array *like, void *object);
+void *hki_py_numpy_empty(void *shape, void *dtype);
+void *hki_py_shape(const hki_py_array *);
+
+/* Describes the owner's scalar. `form` is that of a Python number. */
+void hki_py_describe_number(hki_py_array *, hki_py_owner *, hki_py_form form);
+void *hki_py_number(hki_py_form, const void *data);
+
+static inline size_t hki_py_bytes(const hki_py_array *a) { return a->items * a->element.bytes; }
+
+/* Returns the count of a call on so many items. */
+static inline size_t hki_py_count(hki_py_element e, size_t items)
+{
+    return e.kind == 'V' ? items * e.bytes : items << (e.kind == 'c');
+}
+
+#endif

@@ -1,0 +1,346 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "inspect/python/binding/objects.h"
+
+#define HEADER_BYTES 256            /* of a collective, which sends all of them */
+#define P2P_HEADER_BYTES (32 << 10) /* at most */
+#define IN_BAND_BYTES 8192          /* a smaller buffer is copied faster than a message is sent */
+#define PROTOCOL 5
+#define PICKLE_START "\x80\x05"
+#define ANNOUNCEMENT 0x6a626f68
+#define ALL_PEERS (-1)
+
+typedef struct object_announcement {
+    uint32_t magic;
+    int32_t tag; /* of the parts. Threads that receive at once thus cannot take each other's */
+    uint64_t pickle_bytes, buffers;
+} object_announcement;
+
+/* Both members are references. `buffers` is a list. */
+typedef struct pickled_object {
+    void *pickle, *buffers;
+} pickled_object;
+
+static struct {
+    void *module, *dumps_name, *dumps_keywords, *loads;
+} pickle;
+
+static bool find_pickle(void)
+{
+    if (pickle.loads) return true;
+    void *found = HKI_PY_HOOK("pickling", NULL); /* kept for good */
+    return found && hki_py.PyArg_ParseTuple(found, "OOOO", &pickle.module, &pickle.dumps_name,
+                                            &pickle.dumps_keywords, &pickle.loads);
+}
+
+static void release(pickled_object *p)
+{
+    hki_py_clear(&p->pickle);
+    hki_py_clear(&p->buffers);
+}
+
+static void *new_bytearray(size_t bytes)
+{
+    return hki_py.PyByteArray_FromStringAndSize(NULL, (ptrdiff_t)bytes);
+}
+
+/* ---- Senders */
+
+/* The buffer_callback of pickle.dumps. */
+static void *keep_large_buffer(void *list, void *buffer)
+{
+    void *view = hki_py.PyObject_CallMethod(buffer, "raw", NULL);
+    if (!view) return NULL;
+    const bool is_in_band = hki_py.PyObject_Size(view) < IN_BAND_BYTES;
+    if (!(is_in_band ? hki_py_drop(view) : hki_py_append(list, view))) return NULL;
+    return hki_py.PyBool_FromLong(is_in_band);
+}
+
+static bool dump(void *object, pickled_object *p)
+{
+    static const hki_py_method keep = {"keep_large_buffer", keep_large_buffer, HKI_METH_O, NULL};
+    if (!find_pickle() || !(p->buffers = hki_py.PyList_New(0))) return false;
+    void *arguments[] = {pickle.module, object ? object : hki_py.none,
+                         hki_py.PyLong_FromLongLong(PROTOCOL),
+                         hki_py.PyCFunction_NewEx(&keep, p->buffers, NULL)};
+    if (arguments[3])
+        p->pickle = hki_py.PyObject_VectorcallMethod(pickle.dumps_name, arguments, 3,
+                                                     pickle.dumps_keywords);
+    hki_py.Py_DecRef(arguments[2]);
+    hki_py.Py_DecRef(arguments[3]);
+    return p->pickle != NULL;
+}
+
+static bool fits(const pickled_object *p, ptrdiff_t bytes)
+{
+    return !hki_py.PyList_Size(p->buffers) && hki_py.PyBytes_Size(p->pickle) <= bytes;
+}
+
+static object_announcement announce(const pickled_object *p)
+{
+    static int32_t number;
+    number = number % HKI_PY_PART_TAGS + 1;
+    return (object_announcement){ANNOUNCEMENT, HKI_PY_COLLECTIVE_TAG + number,
+                                 (uint64_t)hki_py.PyBytes_Size(p->pickle),
+                                 (uint64_t)hki_py.PyList_Size(p->buffers)};
+}
+
+static bool add_message(void **messages, void *data, int peer, int tag)
+{
+    if (!*messages) *messages = hki_py.PyList_New(0);
+    return *messages && hki_py_append(*messages, hki_py.Py_BuildValue("Oii", data, peer, tag));
+}
+
+/* Adds the parts to the list of an HKI_PY_SEND_LIST, which it creates if need be. */
+static bool add_parts(void **messages, const pickled_object *p, int peer, int tag)
+{
+    const ptrdiff_t n = hki_py.PyList_Size(p->buffers);
+    if (!add_message(messages, p->pickle, peer, tag)) return false;
+    if (!n) return true;
+    void *lengths = hki_py.PyBytes_FromStringAndSize(NULL, n * (ptrdiff_t)sizeof(uint64_t));
+    bool ok = lengths && add_message(messages, lengths, peer, tag);
+    for (ptrdiff_t i = 0; ok && i < n; i++) {
+        void *buffer = hki_py.PyList_GetItem(p->buffers, i);
+        const uint64_t bytes = (uint64_t)hki_py.PyObject_Size(buffer);
+        memcpy(hki_py.PyBytes_AsString(lengths) + (size_t)i * sizeof bytes, &bytes, sizeof bytes);
+        ok = add_message(messages, buffer, peer, tag);
+    }
+    hki_py.Py_DecRef(lengths);
+    return ok;
+}
+
+/* Writes the header of a collective, and adds any parts as messages to `peer` or ALL_PEERS. */
+static bool pack(const hki_py_call *c, void *object, char *header, void **messages, int peer)
+{
+    pickled_object p = {0};
+    bool ok = dump(object, &p);
+    if (ok && fits(&p, HEADER_BYTES)) {
+        memcpy(header, hki_py.PyBytes_AsString(p.pickle), (size_t)hki_py.PyBytes_Size(p.pickle));
+    } else if (ok) {
+        const object_announcement a = announce(&p);
+        memcpy(header, &a, sizeof a);
+        if (peer != ALL_PEERS) ok = add_parts(messages, &p, peer, a.tag);
+        for (int r = 0; ok && peer == ALL_PEERS && r < c->queue->ranks; r++)
+            ok = r == c->queue->rank || add_parts(messages, &p, r, a.tag);
+    }
+    release(&p);
+    return ok;
+}
+
+/* Returns a bytearray of so many zeroed headers. pickle.loads ignores the padding. */
+static void *new_headers(int n)
+{
+    void *headers = new_bytearray((size_t)n * HEADER_BYTES);
+    if (headers) memset(hki_py.PyByteArray_AsString(headers), 0, (size_t)n * HEADER_BYTES);
+    return headers;
+}
+
+static char *header_at(void *headers, int i)
+{
+    return hki_py.PyByteArray_AsString(headers) + (size_t)i * HEADER_BYTES;
+}
+
+/* ---- Receivers */
+
+/* Returns a bytearray. `operation` is HKI_PY_RECV or HK_BROADCAST. */
+static void *receive_part(hki_py_call *c, int operation, uint64_t bytes, int peer, int tag)
+{
+    void *part = bytes > PTRDIFF_MAX ? hki_py.PyErr_NoMemory() : new_bytearray(bytes);
+    if (part &&
+        !hki_py_transfer(c, operation, part, NULL, peer, operation == HKI_PY_RECV ? tag : 0))
+        hki_py_clear(&part);
+    return part;
+}
+
+/* Takes header i of the bytearray, and gets the parts that it announces. */
+static bool receive(hki_py_call *c, int operation, void *headers, int i, int peer,
+                    pickled_object *p)
+{
+    const char *header = header_at(headers, i);
+    if (memcmp(header, PICKLE_START, strlen(PICKLE_START)) == 0) {
+        p->pickle = i ? hki_py.PyBytes_FromStringAndSize(header, HEADER_BYTES)
+                      : hki_py_ref(headers);
+        return p->pickle != NULL;
+    }
+    object_announcement a;
+    memcpy(&a, header, sizeof a);
+    if (a.magic != ANNOUNCEMENT || a.buffers > INT32_MAX)
+        return HKI_PY_INVALID(c->context, "rank %d has sent no object: make matching calls", peer);
+    if (!(p->pickle = receive_part(c, operation, a.pickle_bytes, peer, a.tag))) return false;
+    if (!a.buffers) return true;
+    void *lengths = receive_part(c, operation, a.buffers * sizeof(uint64_t), peer, a.tag);
+    bool ok = lengths && (p->buffers = hki_py.PyList_New(0));
+    for (uint64_t k = 0, bytes; ok && k < a.buffers; k++) {
+        memcpy(&bytes, hki_py.PyByteArray_AsString(lengths) + k * sizeof bytes, sizeof bytes);
+        ok = hki_py_append(p->buffers, receive_part(c, operation, bytes, peer, a.tag));
+    }
+    hki_py.Py_DecRef(lengths);
+    return ok;
+}
+
+/* Call it after the last operation: an exception here leaves the ranks in step. */
+static void *load(hki_py_call *c, const pickled_object *p)
+{
+    c->has_issued = false;
+    if (p->buffers) return HKI_PY_HOOK("loads", "OO", p->pickle, p->buffers);
+    return find_pickle() ? hki_py.PyObject_CallFunctionObjArgs(pickle.loads, p->pickle, NULL)
+                         : NULL;
+}
+
+static void *receive_one(hki_py_call *c, int operation, void *header, int peer)
+{
+    pickled_object p = {0};
+    void *object = receive(c, operation, header, 0, peer, &p) ? load(c, &p) : NULL;
+    release(&p);
+    return object;
+}
+
+/* Returns the list of all ranks' objects. `sends` is this rank's Work, or NULL. */
+static void *receive_each(hki_py_call *c, void *headers, void *sends)
+{
+    const int rank = c->queue->rank, ranks = c->queue->ranks;
+    pickled_object *each = hki_alloc_unaligned((size_t)ranks * sizeof *each);
+    if (!each) return hki_py.PyErr_NoMemory();
+    bool ok = true;
+    for (int i = 1; ok && i < ranks; i++) {
+        const int peer = (rank + i) % ranks;
+        ok = receive(c, HKI_PY_RECV, headers, peer, peer, &each[peer]);
+    }
+    ok = ok && (!sends || hki_py_drop(hki_py_work_wait(hki_py_body(sends))));
+    void *list = ok ? hki_py.PyList_New(0) : NULL;
+    for (int r = 0; r < ranks; r++) {
+        if (list &&
+            !hki_py_append(list, r == rank ? hki_py_ref(c->arguments[P_OBJ]) : load(c, &each[r])))
+            hki_py_clear(&list);
+        release(&each[r]);
+    }
+    hki_free(each);
+    return list;
+}
+
+/* ---- Methods */
+
+static bool broadcast_parts(hki_py_call *c, void *messages)
+{
+    for (ptrdiff_t i = 0; messages && i < hki_py.PyList_Size(messages); i++) {
+        void *part = hki_py.PyTuple_GetItem(hki_py.PyList_GetItem(messages, i), 0);
+        if (!hki_py_transfer(c, HK_BROADCAST, part, NULL, c->peer, 0)) return false;
+    }
+    return true;
+}
+
+void *hki_py_broadcast_object(hki_py_call *c)
+{
+    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
+    const bool is_root = c->queue->rank == c->peer;
+    void *object = c->arguments[P_OBJ] ? c->arguments[P_OBJ] : hki_py.none;
+    void *header = new_headers(1), *messages = NULL, *result = NULL;
+    if (header && (!is_root || pack(c, object, header_at(header, 0), &messages, c->peer)) &&
+        hki_py_transfer(c, HK_BROADCAST, header, NULL, c->peer, 0) && broadcast_parts(c, messages))
+        result = is_root ? hki_py_ref(object) : receive_one(c, HK_BROADCAST, header, c->peer);
+    hki_py.Py_DecRef(messages);
+    hki_py.Py_DecRef(header);
+    return result;
+}
+
+/* Returns the Work of the messages if it does not block. */
+static void *send_list(hki_py_call *c, void *messages, bool blocks)
+{
+    hki_py_call step = hki_py_step(c, HKI_PY_SEND_LIST, messages, 0, 0);
+    step.blocks = blocks;
+    return hki_py_run_step(c, &step);
+}
+
+void *hki_py_gather_object(hki_py_call *c)
+{
+    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
+    const bool is_all = c->operation == HK_ALL_GATHER,
+               is_root = !is_all && c->queue->rank == c->peer;
+    const bool receives = is_all || is_root;
+    void *header = new_headers(1), *headers = receives ? new_headers(c->queue->ranks) : NULL;
+    void *messages = NULL, *sends = NULL, *result = NULL;
+    if (header && (headers || !receives) &&
+        (is_root || pack(c, c->arguments[P_OBJ], header_at(header, 0), &messages,
+                         is_all ? ALL_PEERS : c->peer)) &&
+        hki_py_transfer(c, c->operation, header, headers, c->peer, 0) &&
+        (!messages || (sends = send_list(c, messages, !receives))))
+        result = receives ? receive_each(c, headers, sends) : hki_py_ref(hki_py.none);
+    hki_py.Py_DecRef(sends);
+    hki_py.Py_DecRef(messages);
+    hki_py.Py_DecRef(headers);
+    hki_py.Py_DecRef(header);
+    return result;
+}
+
+void *hki_py_scatter_entries(hki_py_call *c, void *tuple)
+{
+    void *header = new_headers(1), *headers = tuple ? new_headers(c->queue->ranks) : NULL;
+    void *messages = NULL, *result = NULL;
+    bool ok = header && (headers || !tuple);
+    for (int r = 0; ok && tuple && r < c->queue->ranks; r++)
+        ok = r == c->peer ||
+             pack(c, hki_py.PyTuple_GetItem(tuple, r), header_at(headers, r), &messages, r);
+    if (ok && hki_py_transfer(c, HK_SCATTER, headers, header, c->peer, 0) &&
+        (!messages || hki_py_drop(send_list(c, messages, true))))
+        result = tuple ? hki_py_ref(hki_py.PyTuple_GetItem(tuple, c->peer))
+                       : receive_one(c, HKI_PY_RECV, header, c->peer);
+    hki_py.Py_DecRef(messages);
+    hki_py.Py_DecRef(headers);
+    hki_py.Py_DecRef(header);
+    return result;
+}
+
+void *hki_py_scatter_object(hki_py_call *c)
+{
+    void *tuple = NULL;
+    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer) ||
+        (c->queue->rank == c->peer && !(tuple = hki_py_read_entries(c, P_OBJECTS))))
+        return NULL;
+    void *result = hki_py_scatter_entries(c, tuple);
+    hki_py.Py_DecRef(tuple);
+    return result;
+}
+
+static void *send_pickled(hki_py_call *c, const pickled_object *p)
+{
+    if (fits(p, P2P_HEADER_BYTES)) {
+        hki_py_call step = hki_py_step(c, HKI_PY_SEND, p->pickle, c->peer, c->tag);
+        step.blocks = c->blocks;
+        return hki_py_run_step(c, &step);
+    }
+    const object_announcement a = announce(p);
+    void *header = hki_py.PyBytes_FromStringAndSize((const char *)&a, sizeof a);
+    void *messages = NULL, *result = NULL;
+    if (header && add_message(&messages, header, c->peer, c->tag) &&
+        add_parts(&messages, p, c->peer, a.tag))
+        result = send_list(c, messages, c->blocks);
+    hki_py.Py_DecRef(messages);
+    hki_py.Py_DecRef(header);
+    return result;
+}
+
+void *hki_py_send_object(hki_py_call *c)
+{
+    pickled_object p = {0};
+    const bool ok = hki_py_read_rank(c, P_PEER, 0, &c->peer) &&
+                    hki_py_read_int(c, P_TAG, &c->tag) && dump(c->arguments[P_OBJ], &p);
+    void *result = ok ? send_pickled(c, &p) : NULL;
+    release(&p);
+    return result;
+}
+
+void *hki_py_recv_object(hki_py_call *c)
+{
+    void *wants_source = c->arguments[P_RETURN_SOURCE];
+    const int returns_source = wants_source ? hki_py.PyObject_IsTrue(wants_source) : 0;
+    if (returns_source < 0 || !hki_py_read_rank(c, P_PEER, HK_ANY_SOURCE, &c->peer) ||
+        !hki_py_read_int(c, P_TAG, &c->tag))
+        return NULL;
+    void *header = new_bytearray(P2P_HEADER_BYTES);
+    if (!header) return NULL;
+    memset(header_at(header, 0), 0, sizeof(object_announcement));
+    hki_py_call step = hki_py_step(c, HKI_PY_RECV_MAX, header, c->peer, c->tag);
+    const int source = (int)hki_py_take_number(hki_py_run_step(c, &step));
+    void *object = source < 0 ? NULL : receive_one(c, HKI_PY_RECV, header, source);
+    hki_py.Py_DecRef(header);
+    return object && returns_source ? hki_py.Py_BuildValue("Ni", object, source) : object;
+}

@@ -1,0 +1,84 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "inspect/python/binding/strided.h"
+
+#include <stdlib.h>
+
+#define TILE 32
+
+void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
+                      const ptrdiff_t *shape, const ptrdiff_t *strides)
+{
+    s->data = data;
+    s->run_bytes = item_bytes;
+    s->naxes = 0;
+    s->axes[0] = s->axes[1] = (hki_axis){.length = 1};
+    ptrdiff_t dense_stride = (ptrdiff_t)item_bytes;
+    for (int i = ndim - 1; i >= 0; dense_stride *= shape[i--]) {
+        if (shape[i] == 1) continue;
+        if (!s->naxes && (!strides || strides[i] == dense_stride))
+            s->run_bytes *= (size_t)shape[i];
+        else
+            s->axes[s->naxes++] = (hki_axis){shape[i], strides[i], dense_stride};
+    }
+    for (int i = 2; i < s->naxes; i++) {
+        const hki_axis second = s->axes[1];
+        if (labs(s->axes[i].stride) >= labs(second.stride)) continue;
+        s->axes[1] = s->axes[i];
+        s->axes[i] = second;
+    }
+}
+
+static HKI_INLINED void copy_runs(uint8_t *to, ptrdiff_t to_stride, const uint8_t *from,
+                                  ptrdiff_t from_stride, ptrdiff_t n, size_t bytes)
+{
+#pragma GCC unroll 4
+    for (ptrdiff_t i = 0; i < n; i++)
+        memcpy(to + i * to_stride, from + i * from_stride, bytes);
+}
+
+static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t *dense,
+                                   bool to_dense, size_t bytes)
+{
+    const hki_axis x = s->axes[0], y = s->axes[1];
+    const ptrdiff_t width = y.length > 1 && labs(y.stride) < labs(x.stride) ? TILE : x.length;
+    for (ptrdiff_t top = 0; top < y.length; top += TILE)
+        for (ptrdiff_t left = 0; left < x.length; left += width)
+            for (ptrdiff_t row = top; row < top + TILE && row < y.length; row++) {
+                uint8_t *a = data + row * y.stride + left * x.stride;
+                uint8_t *b = dense + row * y.dense_stride + left * x.dense_stride;
+                const ptrdiff_t n = x.length - left < width ? x.length - left : width;
+                if (to_dense)
+                    copy_runs(b, x.dense_stride, a, x.stride, n, bytes);
+                else
+                    copy_runs(a, x.stride, b, x.dense_stride, n, bytes);
+            }
+}
+
+static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *dense, bool to_dense)
+{
+    if (naxes > 2) {
+        const hki_axis a = s->axes[naxes - 1];
+        for (ptrdiff_t i = 0; i < a.length; i++)
+            copy_axes(s, naxes - 1, data + i * a.stride, dense + i * a.dense_stride, to_dense);
+        return;
+    }
+    switch (s->run_bytes) {
+    case 1:
+        return copy_plane(s, data, dense, to_dense, 1);
+    case 2:
+        return copy_plane(s, data, dense, to_dense, 2);
+    case 4:
+        return copy_plane(s, data, dense, to_dense, 4);
+    case 8:
+        return copy_plane(s, data, dense, to_dense, 8);
+    case 16:
+        return copy_plane(s, data, dense, to_dense, 16);
+    default:
+        return copy_plane(s, data, dense, to_dense, s->run_bytes);
+    }
+}
+
+void hki_strided_copy(const hki_strided *s, void *dense, bool to_dense)
+{
+    copy_axes(s, s->naxes, s->data, dense, to_dense);
+}

@@ -1,0 +1,27 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * Copies between an array of any strides and contiguous memory in C order. Needs no GIL. */
+#ifndef HKI_BINDING_STRIDED_H
+#define HKI_BINDING_STRIDED_H
+
+#include "base/base.h"
+
+#define HKI_MAX_AXES 64 /* as in NumPy and the buffer protocol */
+
+typedef struct hki_axis {
+    ptrdiff_t length, stride, dense_stride; /* strides are in bytes */
+} hki_axis;
+
+/* The two innermost axes come first. They are copied in tiles, so a transpose stays in cache. */
+typedef struct hki_strided {
+    uint8_t *data;
+    size_t run_bytes; /* contiguous on both sides */
+    int naxes;
+    hki_axis axes[HKI_MAX_AXES];
+} hki_strided;
+
+/* NULL strides are those of C order. */
+void hki_strided_init(hki_strided *, void *data, size_t item_bytes, int ndim,
+                      const ptrdiff_t *shape, const ptrdiff_t *strides);
+void hki_strided_copy(const hki_strided *, void *dense, bool to_dense);
+
+#endif

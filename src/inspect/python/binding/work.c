@@ -1,0 +1,559 @@
+/* SPDX-License-Identifier: Apache-2.0 */
+#include "inspect/python/binding/work.h"
+
+#include "comm/comm.h"
+#include "inspect/python/binding/call_site.h"
+#include "os/os.h"
+
+#define SLICE_US 200000      /* signals are handled in between */
+#define SHARED_SLICE_US 1000 /* of wait_any, beside a thread that waits for one of its works */
+#define FEW_WORKS 64         /* need no allocation in wait_any */
+#define FOREVER UINT64_MAX
+#define ASK_HANDLE(w, ...) hki_py.PyObject_CallMethod((w)->handle, __VA_ARGS__)
+
+enum { UNCLAIMED, CLAIMED, CONTENDED };
+
+static void *work_type, *queue_type;
+
+/* ---- Buffers */
+
+void *hki_py_work_stage(hki_py_work *w, int operand, size_t bytes)
+{
+    hki_py_staging **best = NULL, *s;
+    for (hki_py_staging **at = &w->queue->stagings; *at; at = &(*at)->next) {
+        const size_t has = (*at)->capacity, other = best ? (*best)->capacity : 0;
+        if (!best || (other < bytes ? has > other : has >= bytes && has < other)) best = at;
+        if (has == bytes) break;
+    }
+    if ((s = best ? *best : NULL)) *best = s->next;
+    if (!s || s->capacity < bytes) {
+        hki_free(s);
+        if (!(s = hki_alloc_unset(sizeof *s + bytes))) return hki_py.PyErr_NoMemory();
+        s->capacity = bytes;
+    }
+    w->operands[operand].staging = s;
+    return s->data;
+}
+
+static void release_operands(hki_py_work *w)
+{
+    for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++) {
+        if (o->staging && w->queue->is_open) {
+            o->staging->next = w->queue->stagings;
+            w->queue->stagings = o->staging;
+        } else if (o->staging) {
+            hki_free(o->staging);
+        }
+        o->staging = NULL;
+        o->copy_back_bytes = 0;
+        hki_py_owner_release(&o->owner);
+    }
+}
+
+static void *scalar_result(hki_py_work *w)
+{
+    const hki_py_operand *out = &w->operands[HKI_PY_OUT];
+    if (w->result_form == HKI_PY_NUMPY_SCALAR) {
+        void *index = hki_py.PyTuple_New(0), *scalar = hki_py.PyObject_GetItem(w->result, index);
+        hki_py.Py_DecRef(index);
+        return scalar;
+    }
+    if (!w->result_items) return hki_py_number(w->result_form, &out->owner.scalar);
+    const size_t bytes = w->result_form == HKI_PY_BOOL ? 1
+                                                       : 8 << (w->result_form == HKI_PY_COMPLEX);
+    void *list = hki_py.PyList_New(w->result_items);
+    for (int i = 0; list && i < w->result_items; i++) {
+        void *item = hki_py_number(w->result_form, out->staging->data + (size_t)i * bytes);
+        if (!item || hki_py.PyList_SetItem(list, i, item)) hki_py_clear(&list);
+    }
+    return list;
+}
+
+static bool deliver(hki_py_work *w)
+{
+    for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++) {
+        if (HKI_LIKELY(!o->copy_back_bytes)) continue;
+        void *thread = hki_py_release_if(o->copy_back_bytes > HKI_PY_LARGE_BYTES);
+        hki_strided_copy(&o->staging->array, o->staging->data, false);
+        hki_py_acquire(thread);
+    }
+    if (w->source >= 0 && !(w->source_object = hki_py.PyLong_FromLongLong(w->source))) return false;
+    if (!w->result_form) return true;
+    void *result = scalar_result(w);
+    hki_py_clear(&w->result);
+    return (w->result = result) != NULL;
+}
+
+/* ---- The life of a work */
+
+static void append(hki_py_queue *q, hki_py_work *w)
+{
+    w->previous = q->last;
+    w->next = NULL;
+    *(q->last ? &q->last->next : &q->first) = w;
+    q->last = w;
+}
+
+static void detach(hki_py_queue *q, hki_py_work *w)
+{
+    *(w->previous ? &w->previous->next : &q->first) = w->next;
+    *(w->next ? &w->next->previous : &q->last) = w->previous;
+}
+
+static void set_claim(hki_py_work *w, uint32_t claim)
+{
+    const bool wakes = atomic_load_explicit(&w->claim, memory_order_relaxed) == CONTENDED;
+    atomic_store_explicit(&w->claim, claim, memory_order_relaxed);
+    if (HKI_UNLIKELY(wakes && claim != CONTENDED)) hki_futex_wake(&w->claim, true);
+}
+
+static bool describe_failure(hki_py_work *w)
+{
+    return (w->failure = ASK_HANDLE(w, "failure", "i", w->status)) != NULL;
+}
+
+bool hki_py_work_end(hki_py_work *w, hk_status status)
+{
+    if (w->request) return set_claim(w, UNCLAIMED), true;
+    w->status = status;
+    const bool is_settled = status ? describe_failure(w) : deliver(w);
+    if (!is_settled && !status) w->status = HK_NO_MEMORY;
+    w->queue->interrupted -= w->is_collective;
+    w->is_pending = false;
+    detach(w->queue, w);
+    set_claim(w, UNCLAIMED);
+    release_operands(w);
+    hki_py.Py_DecRef(hki_py_object(w)); /* the caller has another reference */
+    return is_settled;
+}
+
+static bool is_usable(const hki_py_work *w) { return !hki_comm_usable(w->queue->comm); }
+
+static bool poll_work(hki_py_work *w)
+{
+    if (!w->is_pending || w->claim) return true;
+    int is_done;
+    set_claim(w, CLAIMED);
+    return hki_py_work_end(w, hk_test(&w->request, &is_done));
+}
+
+/* Unlike hk_test, it makes no progress, which could be a system call. */
+static bool is_over(const hki_py_work *w)
+{
+    if (w->claim || !is_usable(w)) return false;
+    hki_lock *lock = &w->queue->comm->engine->lock;
+    hki_lock_take(lock);
+    const bool is = hki_task_over(w->request);
+    hki_lock_give(lock);
+    return is;
+}
+
+/* Releases the buffers of finished works, in amortized constant time. The first unfinished one
+ * moves to the back, so that it cannot hold on to all later ones. */
+static bool sweep(hki_py_queue *q)
+{
+    for (hki_py_work *w; (w = q->first);) {
+        if (!is_over(w)) {
+            detach(q, w);
+            append(q, w);
+            break;
+        }
+        w->is_shared = true;
+        void *object = hki_py_ref(hki_py_object(w));
+        const bool is_settled = poll_work(w);
+        hki_py.Py_DecRef(object);
+        if (!is_settled) return false;
+    }
+    return true;
+}
+
+hki_py_work *hki_py_work_get(hki_py_queue *q, bool blocks)
+{
+    if (q->first && !sweep(q)) return NULL;
+    hki_py_work *w = blocks ? q->spare : NULL;
+    if (w) {
+        q->spare = NULL;
+    } else {
+        void *object = hki_py.PyType_GenericAlloc(work_type, 0);
+        if (!object) return NULL;
+        w = hki_py_body(object);
+    }
+    w->queue = q;
+    w->handle = hki_py_ref(q->handle);
+    w->source = -1;
+    w->is_shared = !blocks;
+    return w;
+}
+
+static void clear_work(hki_py_work *w)
+{
+    hki_py_clear(&w->result);
+    hki_py_clear(&w->failure);
+    hki_py_clear(&w->source_object);
+    hki_py_clear(&w->handle);
+}
+
+void hki_py_work_put(hki_py_work *w)
+{
+    hki_py_queue *q = w->queue;
+    if (!w->issuer) release_operands(w);
+    if (!w->is_pending && !w->is_shared) {
+        clear_work(w);
+        w->status = HK_OK;
+        w->result_form = w->result_items = 0;
+        w->issuer = 0;
+        w->sends = w->is_collective = false;
+        if (!q->spare) return (void)(q->spare = w);
+    }
+    hki_py.Py_DecRef(hki_py_object(w));
+}
+
+static void work_dealloc(void *self)
+{
+    clear_work(hki_py_body(self));
+    hki_py_free(self);
+}
+
+bool hki_py_work_begin(hki_py_work *w)
+{
+    hki_py_queue *q = w->queue;
+    if (!hki_py_record_call_site(q->comm, &q->is_open)) return false;
+    if (HKI_UNLIKELY(!q->is_open)) {
+        hki_py.Py_DecRef(ASK_HANDLE(w, "refuse_call", NULL));
+        return false;
+    }
+    hki_py.Py_IncRef(hki_py_object(w));
+    append(q, w);
+    w->is_pending = true;
+    w->issuer = hki_py.PyThread_get_thread_ident();
+    set_claim(w, CLAIMED);
+    return true;
+}
+
+/* ---- Waits */
+
+bool hki_py_microseconds(void *seconds, uint64_t *us)
+{
+    const double given = seconds == hki_py.none ? 1e30 : hki_py.PyFloat_AsDouble(seconds) * 1e6;
+    *us = given >= (double)HKI_NO_LIMIT_US ? FOREVER : given > 0 ? (uint64_t)given : 0;
+    return given >= 0 || !hki_py.PyErr_Occurred();
+}
+
+/* Calls `step(arg, limit_us)`, which returns 1 when it is done or -1 after an exception, until
+ * `timeout_us` has passed. Returns the last result. Signal handlers run between the calls. */
+static HKI_INLINED int wait_in_slices(int (*step)(void *, uint64_t), void *arg, uint64_t timeout_us)
+{
+    const uint64_t end_us = timeout_us == FOREVER ? FOREVER : hki_now_us() + timeout_us;
+    int state = step(arg, hki_min(timeout_us, SLICE_US));
+    if (HKI_LIKELY(state)) return state;
+    for (uint64_t slice_us = 0, now_us; !state && (now_us = hki_now_us()) < end_us;) {
+        if (hki_py.PyErr_CheckSignals()) return -1;
+        if (!slice_us) {
+            const int64_t is_main = hki_py_take_number(HKI_PY_HOOK("is_main_thread", NULL));
+            if (is_main < 0) return -1;
+            slice_us = is_main ? SLICE_US : FOREVER;
+        }
+        state = step(arg, hki_min(slice_us, end_us == FOREVER ? FOREVER : end_us - now_us));
+        hk_tool_python_check_interrupt(false); /* it runs in the handler of a pending signal */
+    }
+    return state;
+}
+
+static int wait_step(void *work, uint64_t limit_us)
+{
+    hki_py_work *w = work;
+    if (!w->is_pending || !is_usable(w)) return 1;
+    if (HKI_UNLIKELY(w->claim)) {
+        set_claim(w, CONTENDED);
+        void *thread = hki_py_release_if(true);
+        hki_futex_wait(&w->claim, CONTENDED, limit_us);
+        hki_py_acquire(thread);
+        return !w->is_pending;
+    }
+    set_claim(w, CLAIMED);
+    hk_status status = w->spins ? hk_wait_for(&w->request, 0) : HK_OK;
+    if (w->request) {
+        void *thread = hki_py_release_if(true);
+        status = hk_wait_for(&w->request, limit_us);
+        hki_py_acquire(thread);
+    }
+    return hki_py_work_end(w, status) ? !w->is_pending : -1;
+}
+
+static bool note_interrupt(void)
+{
+    if (hki_py.PyErr_ExceptionMatches(*hki_py.PyExc_KeyboardInterrupt)) hk_tool_python_interrupt();
+    return false;
+}
+
+static bool outlast(hki_py_work *w, uint64_t timeout_us)
+{
+    return wait_in_slices(wait_step, w, timeout_us) >= 0 || note_interrupt();
+}
+
+static void *outcome(hki_py_work *w, void *seconds)
+{
+    if (HKI_UNLIKELY(w->is_pending)) return ASK_HANDLE(w, "expire", "(O)", seconds);
+    w->is_returned = true;
+    if (HKI_LIKELY(!w->status)) return hki_py_ref(w->result ? w->result : hki_py.none);
+    return w->failure || describe_failure(w) ? ASK_HANDLE(w, "fail", "(O)", w->failure) : NULL;
+}
+
+static void *wait_for(hki_py_work *w, void *seconds)
+{
+    if (w->is_pending) {
+        uint64_t timeout_us;
+        if (!hki_py_microseconds(seconds, &timeout_us)) return NULL;
+        w->waiter = hki_py.PyThread_get_thread_ident();
+        const bool is_intact = outlast(w, timeout_us);
+        w->waiter = 0;
+        if (!is_intact) return NULL;
+    }
+    return outcome(w, seconds);
+}
+
+void *hki_py_work_wait(hki_py_work *w) { return wait_for(w, hki_py.none); }
+
+typedef struct work_set {
+    void *tuple;
+    ptrdiff_t n, found;
+    hki_py_work **claimed;
+    size_t nclaimed;
+} work_set;
+
+static hki_py_work *work_at(const work_set *set, ptrdiff_t i)
+{
+    return hki_py_body(hki_py.PyTuple_GetItem(set->tuple, i));
+}
+
+static bool is_any_over(void *arg)
+{
+    const work_set *set = arg;
+    for (size_t i = 0; i < set->nclaimed; i++)
+        if (hki_task_over(set->claimed[i]->request)) return true;
+    return false;
+}
+
+/* Like hk_wait_any, with a limit. Releases the GIL. All communicators have the same engine. */
+static void wait_for_claimed(work_set *set, uint64_t limit_us)
+{
+    hki_engine *e = set->claimed[0]->queue->comm->engine;
+    void *thread = hki_py_release_if(true);
+    hki_lock_take(&e->lock);
+    hki_progress_enter(e);
+    for (size_t i = 0; i < set->nclaimed; i++)
+        set->claimed[i]->request->record.awaited_us = HKI_AWAITED_NOW;
+    hki_engine_wait(e, is_any_over, set, limit_us == FOREVER ? FOREVER : hki_now_us() + limit_us);
+    const uint64_t now_us = hki_now_us();
+    for (size_t i = 0; i < set->nclaimed; i++)
+        set->claimed[i]->request->record.awaited_us = now_us;
+    hki_lock_give(&e->lock);
+    hki_py_acquire(thread);
+}
+
+/* Looks for a finished work that no wait has returned. Returns as a step of wait_in_slices. */
+static int find_finished(work_set *set)
+{
+    bool is_active = false;
+    for (ptrdiff_t i = 0; i < set->n; i++) {
+        hki_py_work *w = work_at(set, i);
+        if (w->is_returned) continue;
+        is_active = true;
+        if (w->is_pending && is_over(w) && !poll_work(w)) return -1;
+        if (w->is_pending && is_usable(w)) continue;
+        set->found = i;
+        return 1;
+    }
+    return !is_active;
+}
+
+static int wait_any_step(void *arg, uint64_t limit_us)
+{
+    work_set *set = arg;
+    const int state = find_finished(set);
+    if (state) return state;
+    set->nclaimed = 0;
+    for (ptrdiff_t i = 0; i < set->n; i++) {
+        hki_py_work *w = work_at(set, i);
+        if (w->is_returned) continue;
+        if (w->claim || !w->is_pending) {
+            limit_us = hki_min(limit_us, SHARED_SLICE_US);
+            continue;
+        }
+        set_claim(w, CLAIMED);
+        w->waiter = hki_py.PyThread_get_thread_ident();
+        set->claimed[set->nclaimed++] = w;
+    }
+    if (set->nclaimed) {
+        wait_for_claimed(set, limit_us);
+    } else {
+        void *thread = hki_py_release_if(true);
+        static _Atomic uint32_t never;
+        hki_futex_wait(&never, 0, limit_us);
+        hki_py_acquire(thread);
+    }
+    for (size_t i = 0; i < set->nclaimed; i++) {
+        set->claimed[i]->waiter = 0;
+        set_claim(set->claimed[i], UNCLAIMED);
+    }
+    return find_finished(set);
+}
+
+static void *wait_any(work_set *set, void *seconds)
+{
+    uint64_t timeout_us;
+    for (ptrdiff_t i = 0; i < set->n; i++)
+        if (hki_py_type(hki_py_object(work_at(set, i))) != work_type)
+            return hki_py.PyErr_Format(
+                hki_py_state.invalid,
+                "wait_any: works[%zd] is no Work: pass results of calls with async_op=True", i);
+    if (!hki_py_microseconds(seconds, &timeout_us)) return NULL;
+    const int state = wait_in_slices(wait_any_step, set, timeout_us);
+    if (state < 0) return note_interrupt(), NULL;
+    if (!state) return ASK_HANDLE(work_at(set, 0), "expire", "(O)", seconds);
+    if (set->found < 0) return hki_py_ref(hki_py.none);
+    void *result = outcome(work_at(set, set->found), seconds);
+    hki_py.Py_DecRef(result);
+    return result ? hki_py.PyLong_FromLongLong(set->found) : NULL;
+}
+
+void *hki_py_wait_any(void *module, void *arguments)
+{
+    HKI_PY_GUARD;
+    void *works, *seconds;
+    if (!hki_py.PyArg_ParseTuple(arguments, "OO", &works, &seconds)) return NULL;
+    work_set set = {.tuple = hki_py.PySequence_Tuple(works), .found = -1};
+    if (!set.tuple) return NULL;
+    set.n = hki_py.PyTuple_Size(set.tuple);
+    hki_py_work *few[FEW_WORKS];
+    const bool is_few = set.n <= FEW_WORKS;
+    set.claimed = is_few ? few : hki_alloc_unset((size_t)set.n * sizeof(void *));
+    void *index = set.claimed ? wait_any(&set, seconds) : hki_py.PyErr_NoMemory();
+    if (!is_few) hki_free(set.claimed);
+    hki_py.Py_DecRef(set.tuple);
+    return index;
+}
+
+/* ---- Methods of a work */
+
+static void *work_wait(void *self, void *const *arguments, ptrdiff_t n, void *keywords)
+{
+    HKI_PY_GUARD;
+    if (keywords && hki_py.PyTuple_Size(keywords)) {
+        n += hki_py.PyTuple_Size(keywords);
+        if (hki_py.PyUnicode_CompareWithASCIIString(hki_py.PyTuple_GetItem(keywords, 0), "timeout"))
+            n = 2;
+    }
+    if (n > 1) return hki_py.PyErr_Format(*hki_py.PyExc_TypeError, "wait() takes only a timeout");
+    return wait_for(hki_py_body(self), n ? arguments[0] : hki_py.none);
+}
+
+static void *work_test(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    hki_py_work *w = hki_py_body(self);
+    return poll_work(w) ? hki_py.PyBool_FromLong(!w->is_pending) : NULL;
+}
+
+static void *work_outlast(void *self, void *seconds)
+{
+    HKI_PY_GUARD;
+    hki_py_work *w = hki_py_body(self);
+    uint64_t timeout_us;
+    if (!hki_py_microseconds(seconds, &timeout_us) || !outlast(w, timeout_us)) return NULL;
+    return hki_py.PyBool_FromLong(!w->is_pending);
+}
+
+/* ---- Methods of a queue */
+
+void *hki_py_queue_new(void *module, void *arguments)
+{
+    HKI_PY_GUARD;
+    hki_py_queue q = {0};
+    if (!hki_py.PyArg_ParseTuple(arguments, "OKO", &q.handle, &q.comm, &q.requests)) return NULL;
+    if ((q.is_open = q.comm != NULL)) {
+        q.rank = hk_comm_rank(q.comm);
+        q.ranks = hk_comm_ranks(q.comm);
+        /* With more ranks than CPUs, it would take a time slice of another rank. */
+        q.spins = q.ranks == 1 || !q.comm->routes.shape.oversubscribed;
+    }
+    hki_py_forget_call_site();
+    void *object = hki_py.PyType_GenericAlloc(queue_type, 0);
+    if (object) *(hki_py_queue *)hki_py_body(object) = q;
+    return object;
+}
+
+static void *queue_pending(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    void *list = hki_py.PyList_New(0);
+    for (hki_py_work *w = ((hki_py_queue *)hki_py_body(self))->first; list && w; w = w->next) {
+        w->is_shared = true;
+        if (hki_py.PyList_Append(list, hki_py_object(w))) hki_py_clear(&list);
+    }
+    return list;
+}
+
+static void *queue_record_call_site(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    hki_py_queue *q = hki_py_body(self);
+    return hki_py_record_call_site(q->comm, &q->is_open) ? hki_py_ref(hki_py.none) : NULL;
+}
+
+static void close_queue(hki_py_queue *q)
+{
+    q->is_open = false;
+    for (hki_py_staging *s; (s = q->stagings); hki_free(s))
+        q->stagings = s->next;
+}
+
+static void *queue_close(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    close_queue(hki_py_body(self));
+    return hki_py_ref(hki_py.none);
+}
+
+static void queue_dealloc(void *self)
+{
+    hki_py_queue *q = hki_py_body(self);
+    close_queue(q);
+    if (q->spare) hki_py.Py_DecRef(hki_py_object(q->spare));
+    hki_py_free(self);
+}
+
+bool hki_py_work_init(void)
+{
+#define MEMBER(name, type, owner, field)                                                           \
+    {                                                                                              \
+        name, type, offsetof(owner, field), HKI_READONLY, NULL                                     \
+    }
+    /* Handle treats a work like a Request, so it has that one's poll, outlast and attributes. */
+    static const hki_py_method work_methods[] = {{"wait", work_wait, HKI_METH_FAST_KEYWORDS, NULL},
+                                                 {"test", work_test, HKI_METH_NOARGS, NULL},
+                                                 {"poll", work_test, HKI_METH_NOARGS, NULL},
+                                                 {"outlast", work_outlast, HKI_METH_O, NULL},
+                                                 {0}};
+    static hki_py_member work_members[] = {
+        MEMBER("source", HKI_T_OBJECT, hki_py_work, source_object),
+        MEMBER("result", HKI_T_OBJECT, hki_py_work, result),
+        MEMBER("sends", HKI_T_BOOL, hki_py_work, sends),
+        MEMBER("is_collective", HKI_T_BOOL, hki_py_work, is_collective),
+        MEMBER("issuer", HKI_T_ULONG, hki_py_work, issuer),
+        MEMBER("waiter", HKI_T_ULONG, hki_py_work, waiter),
+        {0}};
+    static const hki_py_method queue_methods[] = {
+        {"pending", queue_pending, HKI_METH_NOARGS, NULL},
+        {"record_call_site", queue_record_call_site, HKI_METH_NOARGS, NULL},
+        {"close", queue_close, HKI_METH_NOARGS, NULL},
+        {0}};
+    static hki_py_member queue_members[] = {MEMBER("spins", HKI_T_BOOL, hki_py_queue, spins), {0}};
+    if (!work_type)
+        work_type = hki_py_new_type("hocket.Work", sizeof(hki_py_work), work_methods, work_members,
+                                    work_dealloc);
+    if (work_type && !queue_type)
+        queue_type = hki_py_new_type("hocket.Queue", sizeof(hki_py_queue), queue_methods,
+                                     queue_members, queue_dealloc);
+    return queue_type != NULL;
+}

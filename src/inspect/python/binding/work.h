@@ -1,0 +1,83 @@
+/* SPDX-License-Identifier: Apache-2.0
+ *
+ * An operation with its buffers (hocket.Work), and the pending ones of a communicator.
+ *
+ * A work is pending from before it is issued until it has been settled. Its queue keeps it alive
+ * meanwhile, and Handle.destroy frees the communicator only once the closed queue is empty. A
+ * thread claims a work before it gives up the GIL with its request. */
+#ifndef HKI_BINDING_WORK_H
+#define HKI_BINDING_WORK_H
+
+#include "inspect/python/binding/array.h"
+
+/* Contiguous memory that stands in for an array. */
+typedef struct hki_py_staging {
+    struct hki_py_staging *next;
+    size_t capacity;
+    hki_strided array;
+    _Alignas(HKI_LINE) uint8_t data[];
+} hki_py_staging;
+
+typedef struct hki_py_operand {
+    hki_py_owner owner;
+    hki_py_staging *staging;
+    size_t copy_back_bytes; /* from the staging buffer, after a success */
+} hki_py_operand;
+
+enum { HKI_PY_IN, HKI_PY_OUT, HKI_PY_EXTRA, HKI_PY_OPERANDS };
+
+typedef struct hki_py_queue {
+    hk_comm *comm;
+    void *handle, *requests; /* borrowed: the Handle that owns it, and that one's _pending */
+    int rank, ranks;
+    bool is_open;
+    bool spins;           /* a short wait keeps the GIL, which can take 5 ms to get back */
+    uint32_t interrupted; /* pending collectives whose blocking call has raised */
+    struct hki_py_work *first, *last;
+    struct hki_py_work *spare; /* for the next blocking call */
+    hki_py_staging *stagings;  /* unused ones */
+} hki_py_queue;
+
+typedef struct hki_py_work {
+    hk_request *request;
+    hki_py_queue *queue;
+    struct hki_py_work *previous, *next;
+    void *handle, *result, *failure, *source_object;
+    hk_status status;
+    int source;
+    hki_py_form result_form; /* of a scalar result, which is built at the end */
+    int result_items;        /* not 0: it is a list of so many */
+    _Atomic uint32_t claim;
+    unsigned long issuer, waiter; /* this line and the next: see _pending.Call */
+    bool sends, is_collective;
+    bool is_pending;
+    bool spins;       /* see hki_py_queue */
+    bool is_shared;   /* others may refer to it, so it cannot become the spare */
+    bool is_returned; /* by a wait */
+    hki_py_operand operands[HKI_PY_OPERANDS];
+} hki_py_work;
+
+/* Creates both types. */
+bool hki_py_work_init(void);
+/* Takes (handle, address of its hk_comm, its _pending). */
+void *hki_py_queue_new(void *module, void *arguments);
+
+/* Returns a new reference, for hki_py_work_put. */
+hki_py_work *hki_py_work_get(hki_py_queue *, bool blocks);
+void hki_py_work_put(hki_py_work *);
+/* Returns the operand's staging buffer, which it has until the work is settled. */
+void *hki_py_work_stage(hki_py_work *, int operand, size_t bytes);
+
+/* Makes the work pending and claimed, unless the communicator is closed. */
+bool hki_py_work_begin(hki_py_work *);
+/* Drops the claim after a call of the library. Settles the work if it has no request. */
+bool hki_py_work_end(hki_py_work *, hk_status);
+/* Returns the result, or raises the failure. Ctrl-C leaves the work pending. */
+void *hki_py_work_wait(hki_py_work *);
+/* Takes (works, seconds or None). */
+void *hki_py_wait_any(void *module, void *arguments);
+
+/* Converts seconds, or None to UINT64_MAX. */
+bool hki_py_microseconds(void *seconds, uint64_t *us);
+
+#endif
