@@ -4,6 +4,8 @@
 #include <stdlib.h>
 
 #define TILE 32
+#define WIDE_TILE 256
+#define CONFLICT_BYTES 512 /* lines at multiples of this stride share few sets of the cache */
 
 void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
                       const ptrdiff_t *shape, const ptrdiff_t *strides)
@@ -40,7 +42,8 @@ static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t 
                                    bool to_dense, size_t bytes)
 {
     const hki_axis x = s->axes[0], y = s->axes[1];
-    const ptrdiff_t width = y.length > 1 && labs(y.stride) < labs(x.stride) ? TILE : x.length;
+    const bool transposes = y.length > 1 && labs(y.stride) < labs(x.stride);
+    const ptrdiff_t width = !transposes ? x.length : x.stride % CONFLICT_BYTES ? WIDE_TILE : TILE;
     for (ptrdiff_t top = 0; top < y.length; top += TILE)
         for (ptrdiff_t left = 0; left < x.length; left += width)
             for (ptrdiff_t row = top; row < top + TILE && row < y.length; row++) {
