@@ -243,6 +243,8 @@ def leaks(rank, _ranks, _place):
             for _ in range(rounds):
                 calls(comm)
         gc.collect()
+        # The attribute cache keeps the names by which the library calls Python.
+        getattr(sys, "_clear_internal_caches", sys._clear_type_cache)()
         watched = [x, big, view, text, X, x.dtype, None, True, False, hocket.Invalid]
         return np.array([sys.getallocatedblocks(), *map(sys.getrefcount, watched)])
 
