@@ -38,6 +38,10 @@ class Work(Protocol[_T]):
         """Returns whether the operation has ended, without blocking; wait() raises its failure."""
 
     @property
+    def result(self):
+        """What wait() returns, once the operation has succeeded."""
+
+    @property
     def source(self):
         """The rank that sent the message, once a receive has finished."""
 

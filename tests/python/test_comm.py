@@ -180,9 +180,11 @@ def kinds(rank, ranks, place):
             match=f"rank {rank}: (broadcast: an argument|.*root {root} is not a rank)",
         ):
             comm.broadcast(np.zeros(3), root)
-    for other in (["a"], [None, 1], np.array(["2026-01-01"], "M8[D]"), np.array([3], "m8[s]")):
+    for other in (["a"], np.array(["2026-01-01"], "M8[D]"), np.array([3], "m8[s]")):
         with pytest.raises(hocket.Invalid, match="none of i8"):
             comm.all_reduce(np.array(other))
+    with pytest.raises(hocket.Invalid, match="references to objects"):
+        comm.all_reduce(np.array([None, 1]))
     torch = pytest.importorskip("torch")
     for dtype in (torch.float32, torch.bfloat16, torch.int64):
         t = torch.full((2, 3), rank + 1, dtype=dtype)

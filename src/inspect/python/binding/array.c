@@ -169,8 +169,8 @@ bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is
     if (is_writable < 0) return false;
     if (HKI_UNLIKELY(a->element.kind == 'O'))
         return HKI_PY_INVALID(context,
-                              "%s holds references to objects, which are none of i8 to f64 and "
-                              "mean nothing to other ranks: use a call such as broadcast_object",
+                              "%s holds references to objects, which mean nothing to other ranks: "
+                              "use a call such as broadcast_object",
                               name);
     if (is_writable || !is_written) return true;
     hki_py.Py_DecRef(
