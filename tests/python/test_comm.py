@@ -167,8 +167,7 @@ def kinds(rank, ranks, place):
     assert (comm.all_reduce(np.full(2, (rank + 1) * (1 + 2j))) == total * (1 + 2j)).all()
     assert (comm.all_reduce(np.array([rank == 0, False])) == [True, False]).all()
     assert comm.all_reduce(np.zeros((0, 3))).shape == (0, 3)
-    with pytest.raises(hocket.Invalid, match="not contiguous"):
-        comm.all_reduce(np.zeros((4, 4))[:, ::2])
+    assert (comm.all_reduce(np.eye(4)[:, ::2]) == ranks * np.eye(4)[:, ::2]).all()
     with pytest.raises(hocket.Invalid, match="not writable"):
         comm.all_reduce(np.zeros(3), out=bytes(24))
     with pytest.raises(hocket.Invalid, match="out has 2 elements of f64, it needs 3 of f64"):
@@ -181,9 +180,11 @@ def kinds(rank, ranks, place):
             match=f"rank {rank}: (broadcast: an argument|.*root {root} is not a rank)",
         ):
             comm.broadcast(np.zeros(3), root)
-    for other in (["a"], [None, 1], np.array(["2026-01-01"], "M8[D]"), np.array([3], "m8[s]")):
+    for other in (["a"], np.array(["2026-01-01"], "M8[D]"), np.array([3], "m8[s]")):
         with pytest.raises(hocket.Invalid, match="none of i8"):
             comm.all_reduce(np.array(other))
+    with pytest.raises(hocket.Invalid, match="references to objects"):
+        comm.all_reduce(np.array([None, 1]))
     torch = pytest.importorskip("torch")
     for dtype in (torch.float32, torch.bfloat16, torch.int64):
         t = torch.full((2, 3), rank + 1, dtype=dtype)
@@ -219,7 +220,7 @@ def work(rank, ranks, place):
 
 
 def polled_during_a_wait(rank, ranks, place):
-    """The copy to the output runs once, and test() reports no completion before its end."""
+    """The copy to the output runs once, and poll() reports no completion before its end."""
     with hocket.init() as comm:
         copying, resume, copies = threading.Event(), threading.Event(), []
 
@@ -229,16 +230,17 @@ def polled_during_a_wait(rank, ranks, place):
                 copying.set()
                 resume.wait(LIMIT_S)
 
-        pending = comm.recv(np.zeros(1), 1 - rank, async_op=True)
-        pending._request._post = copy
+        handle, x = comm._handle, np.zeros(1)
+        arguments = x.ctypes.data, 1, _tables.CODES["f64"], 1 - rank
+        pending = handle.submit(handle.lib.hold.hk_recv, *arguments, keep=x, post=copy)
         waiter = threading.Thread(target=pending.wait)
         waiter.start()
         comm.send(np.ones(1), 1 - rank)
         assert copying.wait(LIMIT_S)
-        early = pending.test()
+        early = pending.poll()
         resume.set()
         waiter.join()
-        assert (early, pending.test(), len(copies)) == (False, True, 1)
+        assert (early, pending.poll(), len(copies)) == (False, True, 1)
 
 
 def test_a_poll_does_not_overtake_a_waiting_thread(tmp_path):
@@ -300,7 +302,7 @@ def aborted(rank, ranks, place):
     comm = hocket.init()
     file_barrier(rank, range(ranks), place)
     if rank == 0:
-        when_blocked(lambda: comm._handle._pending, comm.abort)
+        when_blocked(comm._handle.pending_calls, comm.abort)
     begin = time.monotonic()
     with pytest.raises(hocket.Aborted):
         comm.recv(np.zeros(1), (rank + 1) % ranks)
@@ -336,7 +338,7 @@ def interrupted(rank, ranks, place):
     comm = hocket.init()
     x = np.full(1 << 22, float(rank))  # takes much longer than the barrier
     if rank == 0:
-        when_blocked(lambda: comm._handle._pending, ctrl_c)
+        when_blocked(comm._handle.pending_calls, ctrl_c)
         with pytest.raises(KeyboardInterrupt):
             comm.all_reduce(x, out=x)
         say(place)
@@ -371,7 +373,7 @@ def destroyed_meanwhile(rank, ranks, place):
     world = hocket.init()
     comm = world.dup()
     handle, run, x = comm._handle, comm._handle._run, np.full(4, rank)
-    inside, go, results = threading.Event(), threading.Event(), []
+    inside, go = threading.Event(), threading.Event()
 
     def held_up(frame):
         inside.set()
@@ -379,7 +381,8 @@ def destroyed_meanwhile(rank, ranks, place):
         return run(frame)
 
     handle._run = held_up
-    caller = threading.Thread(target=lambda: results.append(comm.all_reduce(x)))
+    arguments = x.ctypes.data, x.ctypes.data, 4, _tables.CODES["i64"], hocket.SUM
+    caller = threading.Thread(target=handle.call, args=(handle.lib.hold.hk_all_reduce, *arguments))
     caller.start()
     assert inside.wait(20)
     destroyer = threading.Thread(target=comm.destroy)
@@ -392,7 +395,7 @@ def destroyed_meanwhile(rank, ranks, place):
     go.set()
     for thread in (caller, destroyer):
         thread.join(20)
-    assert not handle.at and (results[0] == ranks * (ranks - 1) // 2).all()
+    assert not handle.at and (x == ranks * (ranks - 1) // 2).all()
     world.barrier()
     world.destroy()
 
