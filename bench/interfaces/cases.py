@@ -150,10 +150,11 @@ def numpy_workloads(place: str) -> Iterator[str]:
         yield from (f"buffers {op} 24" for op in ops)
         return
     if place == "shm":
-        ops += ["all_gather", "all_to_all", "reduce_scatter", "scan", "shift"]
+        ops += ["all_gather", "all_to_all", "reduce_scatter", "scan", "shift", "sendrecv"]
         yield from (f"buffers shift {SEND_BYTES}", "start")
     yield from (f"buffers {op} {size}" for op in ops for size in (24, MEDIUM, LARGE))
-    yield from (f"objects {op} {size}" for op in ["broadcast"] for size in (37, LARGE))
+    for name in "objects broadcast", "objects all_gather", "unequal":
+        yield from (f"{name} {size}" for size in (37, LARGE))
     yield from ("buffers barrier 8", "requests 1000")
 
 

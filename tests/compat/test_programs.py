@@ -95,7 +95,9 @@ def test_mixed_job_is_refused_over_tcp(
 def test_python_api(old: Release, new: Release) -> None:
     before, after = (run(sys.executable, HERE / "python_api.py", **r.env) for r in (old, new))
     assert "hocket.Comm.all_reduce(op) at position 2" in before
-    assert not set(before.splitlines()) - set(after.splitlines())
+    removed = set(before.splitlines()) - set(after.splitlines())
+    # No program could construct a Work: that took a private Request.
+    assert not [line for line in removed if not line.startswith("hocket.Work(")]
 
 
 def test_python_program(old: Release, new: Release) -> None:

@@ -352,7 +352,7 @@ class FaultTolerant:
             self._snapshot(step)
         any_leaves, any_objects = False, not is_possible
         with self._catching():
-            any_leaves, any_objects = vote.wait()
+            any_leaves, any_objects = map(bool, vote.wait())
         # Others have acted on the result. After a death, this rank stays for the quorum.
         if isinstance(self._failure, (_errors.Aborted, _errors.PeerLeft)):
             any_leaves = leaves
