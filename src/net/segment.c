@@ -14,7 +14,6 @@
 #define MAGIC 0x6b636f685f676573u
 #define GONE UINT64_MAX        /* the offset of a withdrawn directory entry */
 #define HUGE ((size_t)2 << 20) /* pieces from which huge pages are asked for */
-#define KEPT_BYTES (32 << 10)
 #define PROBES 64              /* entries looked at before a withdrawn one is used again */
 
 hki_segment_entry *hki_segment_directory(uint8_t *base)
@@ -127,11 +126,7 @@ static void release(hki_segment *s, hki_piece *r)
 {
     uint8_t *ptr = s->base + r->offset;
     if (r->exposed) hki_map_over(ptr, r->bytes, s->fd, r->offset); /* drops its private pages */
-    /* The next communicator's status block and FIFOs would fault on each of the first pages. */
-    const size_t kept = r->exposed ? 0 : hki_min(r->bytes, hki_round_up(KEPT_BYTES, hki_page()));
-    const bool is_punched = kept == r->bytes ||
-                            (s->punches && hki_punch(ptr + kept, r->bytes - kept));
-    memset(ptr, 0, is_punched ? kept : r->bytes);
+    if (!s->punches || !hki_punch(ptr, r->bytes)) memset(ptr, 0, r->bytes);
     if (r->exposed) return hki_free(r);
     r->next = NULL;
     hki_piece **tail = &s->holes;
