@@ -28,6 +28,7 @@ typedef struct call_args {
     int root;
     const vector_args *v; /* vector variants only */
     bool try_now;         /* see hk_call */
+    const hk_tool_options *tool;
 } call_args;
 
 static HKI_INLINED hk_status poll_failure(hk_comm *comm, const call_args *g)
@@ -38,6 +39,11 @@ static HKI_INLINED hk_status poll_failure(hk_comm *comm, const call_args *g)
                                     : g->v->in_counts ? g->v->in_counts
                                                       : g->v->out_counts);
     return hki_comm_poll_failure(comm, comm->tasks.seq);
+}
+
+static bool is_scattered(const call_args *g)
+{
+    return g->tool && (g->tool->send_displacements || g->tool->recv_displacements);
 }
 
 /* Returns whether the call is in place. Any other overlap of the buffers is an error. */
@@ -60,6 +66,12 @@ static hk_status placement(hk_comm *comm, const call_args *g, size_t in, size_t 
     if ((in && (uintptr_t)s & (elem - 1)) || (out && (uintptr_t)r & (elem - 1)))
         return hki_error(comm, HK_INVALID, "%s: %s is not aligned to its %zu-byte elements", name,
                          in && (uintptr_t)s % elem ? "send" : "recv", elem);
+    if (is_scattered(g)) {
+        const bool gathers = hki_ops[g->op].out.is == HKI_BLOCKS;
+        *in_place = in && out && hki_op_in_place(g->op) &&
+                    (gathers ? (uintptr_t)s - (uintptr_t)r : (uintptr_t)r - (uintptr_t)s) == own;
+        return HK_OK;
+    }
     if (!in || !out || (uintptr_t)s >= (uintptr_t)r + out || (uintptr_t)r >= (uintptr_t)s + in)
         return HK_OK;
     const bool never = !hki_op_in_place(g->op);
@@ -159,6 +171,11 @@ static hk_status check(hk_comm *comm, const call_args *g, hki_call *c, size_t *i
     c->red.commutes = true;
     const hk_status uneven = g->v ? check_counts(comm, g, c) : HK_OK;
     if (uneven) return uneven;
+    if (HKI_UNLIKELY(is_scattered(g))) {
+        c->scattered = true;
+        c->in_displs = g->tool->send_displacements;
+        c->out_displs = g->tool->recv_displacements;
+    }
     if (hki_op_reduces(g->op)) {
         if (!hki_redop_resolve(g->redop, c->ranks, &c->red))
             return not_a_reduction(comm, name, g->redop);
@@ -189,6 +206,13 @@ static hk_status issue(hk_comm *comm, hk_request *t, const hk_options *o, hk_req
     return status ? status : hki_issue(comm, t, request);
 }
 
+static bool permute(hk_comm *comm, hk_request *t, const hk_tool_strides *strides)
+{
+    hki_call c = t->entry->plan.call;
+    c.layout = hki_comm_call(comm).layout;
+    return hki_permuted_attach(t, strides, hki_call_model(&c));
+}
+
 /* The entry is pinned. Unless `gpu` is NULL, the task first waits for options.stream. */
 static HKI_INLINED hk_status launch(hk_comm *comm, const call_args *g, hki_entry *e, size_t in,
                                     size_t out, const hki_location *gpu, const hk_options *o,
@@ -196,6 +220,9 @@ static HKI_INLINED hk_status launch(hk_comm *comm, const call_args *g, hki_entry
 {
     hk_request *t = hki_collective_new(&comm->tasks, e, g->send, g->recv, in, out);
     if (!t) return hki_error(comm, HK_NO_MEMORY, "out of memory for a request");
+    t->is_scattered = e->plan.call.scattered;
+    if (g->tool && g->tool->permutation && !permute(comm, t, g->tool->permutation))
+        return hki_refuse(t, hki_error(comm, HK_NO_MEMORY, "out of memory for a request"));
     const hk_status status = gpu ? hki_stage(comm, t, NULL, 0, gpu, o) : HK_OK;
     return status ? status : issue(comm, t, o, request);
 }
@@ -360,9 +387,22 @@ static HKI_INLINED hk_status with_defaults(hk_comm *comm, const call_args *g, hk
     return launch(comm, g, e, m->in_bytes, m->out_bytes, NULL, NULL, request);
 }
 
+static hk_status with_tool_options(hk_comm *comm, call_args g, const hk_tool_options *tool,
+                                   hk_request **request)
+{
+    hk_options base = tool->base, unused;
+    const hk_options *o = &base;
+    base.priority = 0;
+    g.tool = tool;
+    const hk_status status = hki_options_read(comm, g.op, NULL, &o, &unused);
+    return status ? status : first_time(comm, &g, &base, request);
+}
+
 static __attribute__((noinline)) hk_status with_options(hk_comm *comm, const call_args *g,
                                                         const hk_options *o, hk_request **request)
 {
+    if (o->size == sizeof(hk_tool_options) && o->priority == HK_TOOL_OPTIONS)
+        return with_tool_options(comm, *g, (const hk_tool_options *)o, request);
     hk_options complete;
     const hk_status status = hki_options_read(comm, g->op, NULL, &o, &complete);
     if (status) return status;
@@ -398,7 +438,7 @@ static inline hk_status collective(hki_op op, const void *send, void *recv, size
                                    hk_dtype dtype, hk_redop redop, int root, const vector_args *v,
                                    hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    const call_args g = {op, send, recv, count, dtype, redop, root, v, false};
+    const call_args g = {op, send, recv, count, dtype, redop, root, v, false, NULL};
     return collective_try_now(&g, comm, options, request);
 }
 

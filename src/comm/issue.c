@@ -21,6 +21,7 @@ hki_group **hki_group_at(hk_comm *comm)
 hk_status hki_refuse(hk_request *t, hk_status status)
 {
     HKI_ASSERT(!t->started && !t->finished);
+    if (t->permuted) hki_permuted_detach(t, status);
     if (t->entry) hki_cache_unpin(t->entry);
     if (t->after.each) hki_after_forget(&t->after);
     if (t->staged) hki_staging_detach(t);

@@ -6,6 +6,7 @@
 #include "engine/process.h"
 #include "os/exit.h"
 #include "os/os.h"
+#include "os/pool.h"
 
 #include <stdio.h>
 #include <stdlib.h>
@@ -91,6 +92,7 @@ static void engine_free(hki_engine *e)
     /* Until here the progress thread may sleep. */
     HKI_ASSERT(!e->pollers && !e->unfinished && !e->called && !e->calling && !e->sleepers);
     hki_engine_free_retired(e, true);
+    hki_pool_release();
     while (e->ends) {
         hki_end *end = e->ends;
         e->ends = end->next;

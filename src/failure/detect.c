@@ -131,7 +131,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
 static bool is_active(const hk_request *t)
 {
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->started ||
-           hki_payload_wait_reason(t);
+           hki_payload_wait_reason(t) || hki_permuted_is_waiting(t);
 }
 
 static bool may_stall(const hk_request *t)

@@ -38,6 +38,7 @@ static inline uint32_t hki_failure_waited_for(const hk_request *t)
 {
     if (hki_payload_is_pending(t)) return UINT32_MAX;
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
+    if (hki_permuted_is_waiting(t)) return t->permuted->peer;
     return t->started ? t->run.waiting_for : UINT32_MAX;
 }
 

@@ -15,6 +15,7 @@
 
 #define HKI_RECORDS 32
 #define HKI_TRIED 128
+#define HKI_PERMUTED_CHANGING UINT64_MAX /* in permuted_seq, while the hash is not valid */
 #define HKI_KNOWN 8 /* calls of a rank, the last ones, that reach ranks on other hosts */
 
 /* LEFT: it has left while others stay. Its memory remains for them. */
@@ -53,6 +54,8 @@ typedef struct hki_bulletin {
     _Alignas(HKI_LINE) hki_activity activity;
     _Atomic uint64_t tried[HKI_TRIED];           /* how long payload took each way (task/ways.c) */
     _Alignas(HKI_LINE) _Atomic uint64_t entered; /* last sequence in records[] */
+    /* See task/permuted.h: the oldest undecided call or 0, its order, the last that agreed. */
+    _Atomic uint64_t permuted_seq, permuted_hash, agreed_seq;
     _Alignas(HKI_LINE) hki_call_record
         records[HKI_RECORDS]; /* records[seq % HKI_RECORDS], valid up to `entered` */
 } hki_bulletin;

@@ -58,7 +58,7 @@ static inline size_t side_bytes(const hki_call *c, hki_side side, const size_t *
 {
     const size_t *const agreed = hki_agreed_counts(c);
     if (!has(c, side) || side.is == HKI_NOTHING) return 0;
-    if (side.is == HKI_BLOCKS) return extent(c, c->ranks, counts, displs);
+    if (side.is == HKI_BLOCKS) return extent(c, c->ranks, counts, c->scattered ? NULL : displs);
     return extent(c, 1, agreed ? agreed + c->rank : NULL, NULL);
 }
 size_t hki_in_bytes(const hki_call *c)

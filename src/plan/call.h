@@ -124,6 +124,7 @@ typedef struct hki_call {
                                             displs NULL = packed */
     const size_t *out_counts, *out_displs;
     bool in_place;
+    bool scattered;   /* the memory between blocks is not the call's: see hk_tool_options */
     bool synchronous; /* a rooted collective under HK_SYNC_ROOTED */
     bool gloo_waits;  /* and under HK_TOOL_GLOO_WAITS, with more than two ranks */
     hki_decoupling decoupling;
@@ -212,7 +213,7 @@ static inline const size_t *hki_agreed_counts(const hki_call *c)
 uint32_t hki_in_blocks(const hki_call *);
 uint32_t hki_out_blocks(const hki_call *);
 /* Bytes of this rank's input and output up to the end of the last block; 0 if it has none, SIZE_MAX
- * if that exceeds the address space. */
+ * if that exceeds the address space. Those of a scattered call leave out the gaps. */
 size_t hki_in_bytes(const hki_call *);
 size_t hki_out_bytes(const hki_call *);
 /* Where hki_own_block begins, in bytes; 0 if both sides have as many blocks. */

@@ -5,8 +5,9 @@
 static bool has_layout(const hki_blocks *t, const size_t *counts, const size_t *displs)
 {
     size_t packed = 0;
-    for (uint32_t b = 0; counts && b < t->n; packed += counts[b++])
-        if (t->len[b] != counts[b] || t->off[b] != (displs ? displs[b] : packed)) return false;
+    for (uint32_t b = 0; (counts || displs) && b < t->n; packed += t->len[b++])
+        if ((counts && t->len[b] != counts[b]) || t->off[b] != (displs ? displs[b] : packed))
+            return false;
     return true;
 }
 

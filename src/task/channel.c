@@ -132,6 +132,7 @@ void hki_task_begin_run(hk_request *t, const void *in, void *out)
     void *temp = take(&ch->temp, &ch->next_temp, hki_program_temp_bytes(g));
     const size_t of_tree = t->entry->tree ? hki_program_done_bytes(&t->entry->tree->program) : 0;
     void *done = take(&ch->done, &ch->next_done, hki_max(hki_program_done_bytes(g), of_tree));
+    if (HKI_UNLIKELY(t->permuted != NULL)) in = out = hki_permuted_buffer(t);
     hki_run_start(&t->run, g, tasks->routes->port[t->channel], in, out, temp, done, t->fingerprint);
     hki_run_set_origin(&t->run, t->origin);
     hki_run_set_lists(&t->run, ch->lists, tasks->routes->shape.ranks);

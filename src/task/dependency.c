@@ -5,12 +5,34 @@
 #define SCAN_LIMIT 64 /* earlier tasks up to which a scan is cheaper than the index */
 #define NEIGHBORS 2
 
+bool hki_dependency_overlaps(const hk_request *t, unsigned buf, const void *memory, size_t bytes)
+{
+    for (uint32_t i = 0; i < hki_task_ranges(t, buf); i++) {
+        const hki_range range = hki_task_range(t, buf, i);
+        if (hki_ranges_overlap(range.at, range.bytes, memory, bytes)) return true;
+    }
+    return false;
+}
+
+/* Returns the bytes from the start of a buffer to the end of its last range. */
+static size_t span_bytes(const hk_request *t, unsigned buf)
+{
+    if (HKI_LIKELY(!t->is_scattered)) return buf == HKI_IN ? t->in_bytes : t->out_bytes;
+    const uintptr_t base = (uintptr_t)(buf == HKI_IN ? t->in : t->out);
+    size_t bytes = 0;
+    for (uint32_t i = 0; i < hki_task_ranges(t, buf); i++) {
+        const hki_range range = hki_task_range(t, buf, i);
+        if (range.bytes) bytes = hki_max(bytes, (uintptr_t)range.at - base + range.bytes);
+    }
+    return bytes;
+}
+
 bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (!t->finished && (hki_ranges_overlap(t->in, t->in_bytes, memory, bytes) ||
-                             hki_ranges_overlap(t->out, t->out_bytes, memory, bytes)))
+        if (!t->finished && (hki_dependency_overlaps(t, HKI_IN, memory, bytes) ||
+                             hki_dependency_overlaps(t, HKI_OUT, memory, bytes)))
             return true;
     return false;
 }
@@ -18,12 +40,27 @@ bool hki_tasks_use(const hki_tasks *tasks, const void *memory, size_t bytes)
 /* The root of a broadcast in place changes nothing. */
 static size_t written_bytes(const hk_request *t)
 {
-    return t->in == t->out && t->in_bytes && t->signature->op == HKI_BROADCAST ? 0 : t->out_bytes;
+    return t->in == t->out && t->in_bytes && t->signature->op == HKI_BROADCAST
+               ? 0
+               : span_bytes(t, HKI_OUT);
+}
+
+static bool scattered_writes_to(const hk_request *t, const void *at, size_t bytes)
+{
+    const hki_call *c = &t->entry->plan.call;
+    const bool keeps_own = c->in_place && hki_ops[c->op].out.is == HKI_BLOCKS;
+    for (uint32_t i = 0; i < hki_task_ranges(t, HKI_OUT); i++) {
+        const hki_range out = hki_task_range(t, HKI_OUT, i);
+        if (!(keeps_own && i == c->rank) && hki_ranges_overlap(out.at, out.bytes, at, bytes))
+            return true;
+    }
+    return false;
 }
 
 /* A gather in place changes all of its output but this rank's block. */
 static bool writes_to(const hk_request *t, const void *at, size_t bytes)
 {
+    if (HKI_UNLIKELY(t->is_scattered)) return scattered_writes_to(t, at, bytes);
     if (!hki_ranges_overlap(t->out, written_bytes(t), at, bytes)) return false;
     if (!hki_ranges_overlap(t->in, t->in_bytes, t->out, t->out_bytes)) return true;
     const hki_op op = t->signature->op;
@@ -42,12 +79,21 @@ static bool receive_in_order(const hk_request *a, const hk_request *b)
            hki_ranges_overlap(a->out, a->out_bytes, b->out, b->out_bytes);
 }
 
+static HKI_INLINED bool writes_to_buffer(const hk_request *a, const hk_request *b, unsigned buf)
+{
+    for (uint32_t i = 0; i < hki_task_ranges(b, buf); i++) {
+        const hki_range range = hki_task_range(b, buf, i);
+        if (writes_to(a, range.at, range.bytes)) return true;
+    }
+    return false;
+}
+
 /* Two reads may overlap, but a write may not overlap anything. */
 static bool conflict(const hk_request *a, const hk_request *b)
 {
     if (a->is_independent || b->is_independent) return receive_in_order(a, b);
-    return writes_to(a, b->out, b->out_bytes) || writes_to(a, b->in, b->in_bytes) ||
-           writes_to(b, a->in, a->in_bytes);
+    return writes_to_buffer(a, b, HKI_OUT) || writes_to_buffer(a, b, HKI_IN) ||
+           writes_to_buffer(b, a, HKI_IN);
 }
 
 bool hki_dependency_events_done(hk_request *t)
@@ -81,7 +127,7 @@ static hki_tree_node **output_tree(const hk_request *t)
 
 static void index_input(hk_request *t)
 {
-    hki_tree_insert(input_tree(t), &t->in_node, (uintptr_t)t->in, t->order, t->in_bytes);
+    hki_tree_insert(input_tree(t), &t->in_node, (uintptr_t)t->in, t->order, span_bytes(t, HKI_IN));
 }
 
 static void index_tasks_before(hki_tasks *tasks, uint64_t order)
@@ -92,7 +138,7 @@ static void index_tasks_before(hki_tasks *tasks, uint64_t order)
         if (e->in_bytes) index_input(e);
         if (written_bytes(e))
             hki_tree_insert(output_tree(e), &e->out_node, (uintptr_t)e->out, e->order,
-                            e->out_bytes);
+                            written_bytes(e));
         d->last_indexed = e;
     }
 }
@@ -107,7 +153,7 @@ static hk_request *indexed_blocker(const hk_request *t)
     hki_dependencies *d = &t->tasks->dependencies;
     index_tasks_before(t->tasks, t->order);
     hki_tree_node *writer = overlap(*output_tree(t), t->out, written_bytes(t), t->order);
-    if (!writer) writer = overlap(d->writes, t->in, t->in_bytes, t->order);
+    if (!writer) writer = overlap(d->writes, t->in, span_bytes(t, HKI_IN), t->order);
     if (writer || t->is_independent) return hki_tree_owner(writer, offsetof(hk_request, out_node));
     hki_tree_node *reader = overlap(d->reads, t->out, written_bytes(t), t->order);
     return hki_tree_owner(reader, offsetof(hk_request, in_node));
@@ -165,7 +211,8 @@ bool hki_dependency_is_early_reader(const hk_request *t)
     if (op != HKI_ALL_GATHER && op != HKI_ALL_GATHER_V && op != HKI_REDUCE_SCATTER &&
         op != HKI_REDUCE_SCATTER_V)
         return false;
-    if (t->staged || t->after.each || hki_ranges_overlap(t->in, t->in_bytes, t->out, t->out_bytes))
+    if (t->is_scattered && hki_op_reduces(op)) return false; /* its input cannot be replaced */
+    if (t->staged || t->after.each || hki_dependency_overlaps(t, HKI_OUT, t->in, t->in_bytes))
         return false;
     for (const hk_request *e = t->prev; e; e = e->prev)
         if (!e->is_independent && writes_to(e, t->in, t->in_bytes)) return false;
@@ -221,5 +268,6 @@ void hki_dependency_shorten_output(hk_request *t, size_t bytes)
 bool hki_task_clear(hk_request *t)
 {
     return hki_dependency_events_done(t) && !hki_dependency_blocker(t) && !hki_task_is_paused(t) &&
+           (HKI_LIKELY(!t->permuted) || hki_permuted_prepare(t)) &&
            hki_input_copy_prepare(t, written_bytes(t));
 }

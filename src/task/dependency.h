@@ -22,6 +22,8 @@ static inline bool hki_ranges_overlap(const uint8_t *a, size_t an, const uint8_t
     return an && bn && (uintptr_t)a < (uintptr_t)b + bn && (uintptr_t)b < (uintptr_t)a + an;
 }
 
+/* Returns whether the task's HKI_IN or HKI_OUT has a byte in this memory. */
+bool hki_dependency_overlaps(const hk_request *, unsigned buf, const void *memory, size_t bytes);
 /* Returns whether the events of the task and of all earlier ones are recorded. If one of its own
  * has failed, records a fault and returns false. */
 bool hki_dependency_events_done(hk_request *t);

@@ -31,7 +31,7 @@ static bool sends_failed_output(const hk_request *t, uint32_t rank)
 {
     if (t->kind != HKI_TASK_SEND || t->p2p != HKI_P2P_NEW) return false;
     for (const hk_request *e = t->prev; e; e = e->prev)
-        if (is_selected(e, rank) && hki_ranges_overlap(e->out, e->out_bytes, t->in, t->in_bytes))
+        if (is_selected(e, rank) && hki_dependency_overlaps(e, HKI_OUT, t->in, t->in_bytes))
             return true;
     return false;
 }

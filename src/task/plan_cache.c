@@ -315,7 +315,7 @@ static inline uint64_t make_key(hki_key *key, const hki_call *c, hki_wish wish, 
     key->op = (uint8_t)c->op;
     key->dtype = (uint8_t)c->dtype;
     key->form = (uint8_t)(c->in_place | c->phase << 1 | c->synchronous << 3 | c->has_origins << 4 |
-                          !!c->pair_type << 5 | c->gloo_waits << 6);
+                          !!c->pair_type << 5 | c->gloo_waits << 6 | c->scattered << 7);
     key->size_class = size_class;
     key->root = c->root;
     key->redop = (uintptr_t)c->redop;

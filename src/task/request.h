@@ -43,6 +43,7 @@ struct hk_request {
     bool is_independent : 1; /* see HK_TOOL_INDEPENDENT_MESSAGES */
     bool owns_input : 1;     /* `in` is a copy: see input_copy.h */
     bool holds_back : 1;     /* see hk_tool_request_holds_back */
+    bool is_scattered : 1;   /* see hki_task_range */
     uint16_t origin;         /* see base/origin.h */
     hk_status status;
     const hki_signature *signature;
@@ -55,7 +56,8 @@ struct hk_request {
     size_t in_bytes, out_bytes; /* extents of the buffers, for overlap */
     float *residual;            /* as hk_options */
     int *source; /* of a receive: where the caller wants to read whom it matched, or NULL */
-    struct hki_staged *staged; /* NULL unless its buffers are on a GPU */
+    struct hki_staged *staged;     /* NULL unless its buffers are on a GPU */
+    struct hki_permuted *permuted; /* NULL unless its elements are in another order */
     uint64_t issued_us, next_stall_us;
     uint32_t stalls;
     _Atomic uint32_t sleeper; /* see hki_completion */
@@ -82,6 +84,29 @@ struct hk_request {
     hki_op_record record;
 };
 _Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
+
+typedef struct hki_range {
+    const uint8_t *at;
+    size_t bytes;
+} hki_range;
+
+/* Returns the number of ranges of memory that a task's HKI_IN or HKI_OUT consists of. */
+static inline uint32_t hki_task_ranges(const hk_request *t, unsigned buf)
+{
+    return HKI_UNLIKELY(t->is_scattered) ? t->entry->plan.blocks[buf].n : 1;
+}
+
+/* Returns one of them. A scattered call has one for each block, and in_bytes and out_bytes are
+ * their sums. */
+static inline hki_range hki_task_range(const hk_request *t, unsigned buf, uint32_t i)
+{
+    const uint8_t *base = buf == HKI_IN ? t->in : t->out;
+    const size_t bytes = buf == HKI_IN ? t->in_bytes : t->out_bytes;
+    if (HKI_LIKELY(!t->is_scattered) || !bytes) return (hki_range){base, bytes};
+    const hki_blocks *blocks = &t->entry->plan.blocks[buf];
+    const size_t elem_bytes = t->entry->program.elem_bytes;
+    return (hki_range){base + blocks->off[i] * elem_bytes, blocks->len[i] * elem_bytes};
+}
 
 /* Returns what a collective runs on its present channel. */
 static inline const hki_program *hki_task_program(const hk_request *t)

@@ -96,6 +96,7 @@ void hki_task_submit(hki_tasks *tasks, hk_request *t)
                    : t->entry->fingerprint);
         if (HKI_UNLIKELY(tasks->routes->shape.latency_ns)) hki_channel_choose(t);
         if (hki_may_overtake(tasks, t->entry)) tasks->overtaking.newest = t->seq;
+        if (HKI_UNLIKELY(t->permuted != NULL)) hki_permuted_submit(t);
     } else if (t->kind != HKI_TASK_GROUP) {
         hki_task_number_p2p(tasks, t);
     }
@@ -251,7 +252,10 @@ static __attribute__((cold)) void shield_output(const hk_request *t)
     if (t->staged && !t->staged->host_access)
         t->tasks->staging->abandoned = true;
     else if (t->kind != HKI_TASK_GROUP)
-        hki_segment_detach(segment, t->out, t->out_bytes);
+        for (uint32_t i = 0; i < hki_task_ranges(t, HKI_OUT); i++) {
+            const hki_range out = hki_task_range(t, HKI_OUT, i);
+            hki_segment_detach(segment, (void *)(uintptr_t)out.at, out.bytes);
+        }
 }
 
 void hki_task_finish(hk_request *t, hk_status status)
@@ -263,6 +267,8 @@ void hki_task_finish(hk_request *t, hk_status status)
     HKI_DEBUG_ASSERT(t->kind != HKI_TASK_GROUP || !t->pending);
     t->finished = true;
     t->status = status;
+    if (HKI_UNLIKELY(t->permuted != NULL)) hki_permuted_detach(t, status);
+    if (HKI_UNLIKELY(status)) shield_output(t);
     if (t->kind != HKI_TASK_GROUP && HKI_LIKELY(!tasks->is_unobserved))
         hki_observe_end(tasks, &t->record, hki_max(t->in_bytes, t->out_bytes), status, false);
     if (HKI_UNLIKELY(tasks->record.waiter == t || tasks->shown == t))
@@ -292,7 +298,6 @@ void hki_task_finish(hk_request *t, hk_status status)
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;
     if (t->kind != HKI_TASK_GROUP && !status) count(tasks, t);
     if (t->group && status && !t->group->status) t->group->status = status;
-    if (HKI_UNLIKELY(status)) shield_output(t);
     if (HKI_UNLIKELY(t->staged != NULL)) hki_staging_detach(t);
     if (t->done)
         call_back(t);

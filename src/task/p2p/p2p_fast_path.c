@@ -27,7 +27,8 @@ static inline bool may_overtake(const hki_tasks *tasks, const uint8_t *buffer, s
 {
     if (tasks->unfinished > SCANNED_TASKS || tasks->dependencies.event_wait) return false;
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (t->kind == HKI_TASK_SEND || hki_ranges_overlap(t->out, t->out_bytes, buffer, bytes) ||
+        if (t->kind == HKI_TASK_SEND || t->is_scattered ||
+            hki_ranges_overlap(t->out, t->out_bytes, buffer, bytes) ||
             (writes && hki_ranges_overlap(t->in, t->in_bytes, buffer, bytes)))
             return false;
     return true;
