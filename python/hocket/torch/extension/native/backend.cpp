@@ -125,9 +125,7 @@ BaseWorkPtr Backend::barrier(const c10d::BarrierOptions &options)
 {
     communicator()->check_process();
     Operation op(*this, "barrier", c10d::OpType::BARRIER, {}, {}, options);
-    std::vector<WorkPtr> earlier = communicator()->pending();
-    std::erase_if(earlier, [](const WorkPtr &work) { return !work->is_collective(); });
-    op.work().follow(std::move(earlier));
+    op.work().follow(communicator()->pending_collectives());
     return op.issue({.operation = HK_BARRIER});
 }
 

@@ -74,6 +74,59 @@ inline size_t own_offset(const Operation &op, at::TensorList whole, at::TensorLi
 struct Transfer {
     const void *send;
     void *recv;
+    const hk_options *layout = nullptr; // of an hk_tool_options, unless both are plain arrays
+
+    // For an all_reduce, reduce or broadcast. With `in_order`, the result has no layout.
+    static Transfer in_place(Operation &op, at::TensorList tensors, bool reads, bool writes,
+                             bool in_order = false)
+    {
+        Buffers &buffers = op.buffers();
+        const hk_tool_strides *order = nullptr;
+        if (tensors.size() == 1 && !in_order)
+            if (void *data = buffers.permuted(tensors[0], reads, writes, order))
+                return {data, data, &buffers.store(hk_tool_options{.permutation = order})->base};
+        void *data = !writes ? const_cast<void *>(buffers.input(tensors))
+                     : reads ? buffers.input_output(op, tensors)
+                             : buffers.output(op, tensors);
+        return {data, data};
+    }
+
+    // For lists of one block per rank, or one list and this rank's block. Returns nothing unless
+    // that saves staging a list.
+    static std::optional<Transfer> scattered(Operation &op, at::TensorList inputs,
+                                             at::TensorList outputs)
+    {
+        const bool scatters_inputs = can_scatter(inputs), scatters_outputs = can_scatter(outputs);
+        if (!scatters_inputs && !scatters_outputs) return {};
+        const at::Tensor &own_input = inputs[inputs.size() > 1 ? op.rank : 0],
+                         &own_output = outputs[outputs.size() > 1 ? op.rank : 0];
+        const bool in_place = inputs.size() != outputs.size() &&
+                              are_same_block(own_input, own_output);
+        if (!are_separate(outputs, inputs, in_place ? &own_input : nullptr)) return {};
+        if (scatters_outputs && op.follows_message(outputs)) return {};
+        Buffers &buffers = op.buffers();
+        hk_tool_options layout{};
+        void *recv = scatters_outputs
+                         ? buffers.scattered(outputs, Access::write, layout.recv_displacements,
+                                             in_place ? &own_output : nullptr)
+                         : buffers.output(op, outputs);
+        const void *send = scatters_inputs
+                               ? buffers.scattered(inputs, Access::read, layout.send_displacements)
+                               : buffers.input(inputs);
+        return Transfer{send, recv, &buffers.store(layout)->base};
+    }
+
+    static Transfer to_list(Operation &op, const at::Tensor &block, at::TensorList list)
+    {
+        const std::optional<Transfer> direct = scattered(op, block, list);
+        return direct ? *direct : to_whole(op, block, list);
+    }
+
+    static Transfer from_list(Operation &op, at::TensorList list, const at::Tensor &block)
+    {
+        const std::optional<Transfer> direct = scattered(op, list, block);
+        return direct ? *direct : to_block(op, list, block);
+    }
 
     static Transfer to_whole(Operation &op, at::TensorList block, at::TensorList whole)
     {
@@ -108,12 +161,13 @@ inline Tensors subset(at::TensorList tensors, c10::ArrayRef<size_t> indices)
 inline BaseWorkPtr issue_all(Operation &op, c10::ArrayRef<hk_call> calls)
 {
     if (calls.size() == 1) return op.issue(calls[0]);
-    return op.issue_group([&](hk_comm *comm, const hk_options *options, hk_request **) {
+    return op.issue_group([&](hk_comm *comm, const hk_options *common, hk_request **) {
         for (hk_call call : calls) {
+            const CallOptions options(common, call.options);
             op.untype_if_empty(call);
             call.size = sizeof call;
             call.comm = comm;
-            call.options = options;
+            call.options = options.get();
             if (const hk_status status = hk_run(&call)) return status;
         }
         return HK_OK;

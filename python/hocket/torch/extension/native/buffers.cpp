@@ -6,9 +6,9 @@
 #include "torch_versions.hpp"
 #include "types.hpp"
 
+#include <ATen/Parallel.h>
 #include <ATen/ops/empty.h>
 #include <ATen/ops/from_blob.h>
-#include <c10/core/CPUAllocator.h>
 #include <c10/core/StreamGuard.h>
 #include <c10/core/impl/VirtualGuardImpl.h>
 #include <hocket/unstable/ordering.h>
@@ -18,22 +18,58 @@
 namespace hocket {
 namespace {
 
+// Copying smaller blocks costs less than a plan for their addresses.
+constexpr size_t min_scattered_block_bytes = 4 << 10;
+// From this size, torch's threads copy faster than one of ours.
+constexpr size_t min_parallel_copy_bytes = 1 << 20;
+
 // Returns whether this is a Python subclass that implements its own operations, and may have no
 // memory. The dispatcher does not unwrap those in lists of lists.
 bool is_wrapper(const at::Tensor &tensor) { return tensor.key_set().has(c10::DispatchKey::Python); }
 
-// Returns whether the tensor's memory holds its values in order.
-bool is_in_order(const at::Tensor &tensor)
+bool holds_values(const at::Tensor &tensor)
 {
-    return !is_wrapper(tensor) && tensor.is_contiguous() && !tensor.is_neg() && !tensor.is_conj();
+    return !is_wrapper(tensor) && !tensor.is_neg() && !tensor.is_conj();
 }
 
-// Returns whether hocket can use the tensor's memory.
-bool is_plain(const at::Tensor &tensor)
+bool is_in_order(const at::Tensor &tensor)
 {
-    const size_t alignment = c10::elementSize(c10::toRealValueType(tensor.scalar_type()));
-    return is_in_order(tensor) &&
-           reinterpret_cast<uintptr_t>(tensor.const_data_ptr()) % alignment == 0;
+    return holds_values(tensor) && tensor.is_contiguous();
+}
+
+uintptr_t address_of(const at::Tensor &tensor)
+{
+    return reinterpret_cast<uintptr_t>(tensor.const_data_ptr());
+}
+
+// Returns the size of hocket's elements, which is a power of two.
+size_t real_bytes(const at::Tensor &tensor)
+{
+    return tensor.itemsize() / (tensor.is_complex() ? 2 : 1);
+}
+
+bool is_aligned(const at::Tensor &tensor)
+{
+    return !(address_of(tensor) & (real_bytes(tensor) - 1));
+}
+
+// Returns whether hocket can use the tensor's memory as an array.
+bool is_plain(const at::Tensor &tensor) { return is_in_order(tensor) && is_aligned(tensor); }
+
+// The tensor is not empty. Returns nothing if only torch can copy it.
+std::optional<hk_tool_strides> strides_of(const at::Tensor &tensor)
+{
+    if (!tensor.is_cpu() || !holds_values(tensor) || tensor.dim() > HK_TOOL_MAX_DIMS) return {};
+    hk_tool_strides strides{tensor.itemsize(), tensor.sizes().size(), {}, {}};
+    std::ranges::copy(tensor.sizes(), strides.sizes);
+    std::ranges::copy(tensor.strides(), strides.strides);
+    return strides;
+}
+
+std::optional<hk_tool_strides> strides_for_copy(const at::Tensor &tensor)
+{
+    if (tensor.nbytes() >= min_parallel_copy_bytes && at::get_num_threads() > 1) return {};
+    return strides_of(tensor);
 }
 
 void copy_values(const at::Tensor &target, const at::Tensor &source)
@@ -84,6 +120,20 @@ at::Tensor view_like(const void *memory, const at::Tensor &like)
     return view_of(memory, like.sizes(), like.options());
 }
 
+void pack_values(void *packed, const at::Tensor &tensor)
+{
+    if (const auto strides = strides_for_copy(tensor))
+        return hk_tool_pack(packed, tensor.const_data_ptr(), &*strides);
+    copy_values(view_like(packed, tensor), tensor);
+}
+
+void unpack_values(const at::Tensor &tensor, const void *packed)
+{
+    if (const auto strides = strides_for_copy(tensor))
+        return hk_tool_unpack(tensor.mutable_data_ptr(), packed, &*strides);
+    copy_values(tensor, view_like(packed, tensor));
+}
+
 // Returns a tensor for the same memory, which an assignment to `tensor.data` does not change.
 at::Tensor stable_view(const at::Tensor &tensor)
 {
@@ -99,14 +149,15 @@ at::Tensor stable_view(const at::Tensor &tensor)
     return view;
 }
 
-// Returns for each output whether a chain of overlapping extents links it to another input than its
-// own, or to such an input's output. A false positive, as for interleaved views, only costs a copy.
-std::vector<bool> find_aliases(at::TensorList outputs, at::TensorList inputs)
+struct Extent {
+    uintptr_t begin, end;
+    size_t index; // among the outputs, followed by the inputs
+};
+
+// Returns them by address. Asking for a mutable pointer makes a copy-on-write storage private,
+// which may move it, so the outputs come first.
+std::vector<Extent> sorted_extents(at::TensorList outputs, at::TensorList inputs)
 {
-    struct Extent {
-        uintptr_t begin, end;
-        size_t index; // among the outputs, followed by the inputs
-    };
     const size_t count = outputs.size() + (inputs.data() == outputs.data() ? 0 : inputs.size());
     std::vector<Extent> extents;
     extents.reserve(count);
@@ -120,7 +171,15 @@ std::vector<bool> find_aliases(at::TensorList outputs, at::TensorList inputs)
     }
     std::sort(extents.begin(), extents.end(),
               [](const Extent &a, const Extent &b) { return a.begin < b.begin; });
-    std::vector<bool> is_aliased(count);
+    return extents;
+}
+
+// Returns for each output whether a chain of overlapping extents links it to another input than its
+// own, or to such an input's output. A false positive, as for interleaved views, only costs a copy.
+std::vector<bool> find_aliases(at::TensorList outputs, at::TensorList inputs)
+{
+    const std::vector<Extent> extents = sorted_extents(outputs, inputs);
+    std::vector<bool> is_aliased(outputs.size() + inputs.size());
     for (auto first = extents.begin(), next = first; first != extents.end(); first = next) {
         bool is_shared = false;
         for (uintptr_t end = first->end; ++next != extents.end() && next->begin < end;) {
@@ -202,6 +261,35 @@ size_t total_bytes(at::TensorList tensors)
     return bytes;
 }
 
+bool can_scatter(at::TensorList blocks)
+{
+    const auto is_usable = [](const at::Tensor &block) {
+        return block.is_cpu() && (!block.numel() || is_plain(block));
+    };
+    return blocks.size() > 1 && total_bytes(blocks) >= blocks.size() * min_scattered_block_bytes &&
+           std::ranges::all_of(blocks, is_usable) && !are_adjacent(blocks);
+}
+
+bool are_separate(at::TensorList outputs, at::TensorList inputs, const at::Tensor *ignored)
+{
+    if (outputs.data() == inputs.data()) return false;
+    uintptr_t written_end = 0, used_end = 0;
+    for (const auto &[begin, end, i] : sorted_extents(outputs, inputs)) {
+        const bool is_output = i < outputs.size();
+        if ((is_output ? &outputs[i] : &inputs[i - outputs.size()]) == ignored) continue;
+        if (begin < (is_output ? used_end : written_end)) return false;
+        used_end = std::max(used_end, end);
+        if (is_output) written_end = end;
+    }
+    return true;
+}
+
+// A lazy clone has the address of its original, but another storage, until either is written.
+bool are_same_block(const at::Tensor &a, const at::Tensor &b)
+{
+    return is_plain(a) && is_plain(b) && a.is_alias_of(b) && address_of(a) == address_of(b);
+}
+
 void Buffers::begin(Operation &operation)
 {
     operation_ = &operation;
@@ -217,7 +305,9 @@ void Buffers::report(at::TensorList tensors, Access access)
 
 void *Buffers::stage_on_host(size_t bytes)
 {
-    return staging_.emplace_back(c10::GetDefaultCPUAllocator()->allocate(bytes)).get();
+    void *memory = hk_tool_staging_alloc(bytes);
+    TORCH_CHECK_WITH(OutOfMemoryError, memory, "hocket: no memory for a copy of ", bytes, " bytes");
+    return staging_.emplace_back(memory, memory, hk_tool_staging_free, c10::kCPU).get();
 }
 
 void *Buffers::stage(size_t bytes)
@@ -260,10 +350,9 @@ void *Buffers::pack(at::TensorList tensors)
         if (is_in_order(tensor))
             copy_bytes_in(next, tensor.const_data_ptr(), tensor.nbytes());
         else if (!is_gated || is_wrapper(tensor))
-            copy_values(view_like(next, tensor), tensor);
+            pack_values(next, tensor);
         else
-            deferred_.emplace_back(
-                [next, view = stable_view(tensor)] { copy_values(view_like(next, view), view); });
+            deferred_.emplace_back([next, view = stable_view(tensor)] { pack_values(next, view); });
         next += tensor.nbytes();
     }
     return packed;
@@ -326,6 +415,43 @@ void *Buffers::input_output(const Caller &caller, at::TensorList tensors)
         return use_directly(tensors, tensors[0].mutable_data_ptr(), Access::write);
     void *staged = pack(tensors);
     copy_later(caller, staged, tensors);
+    return staged;
+}
+
+void *Buffers::scattered(at::TensorList blocks, Access access, const size_t *&displacements,
+                         const at::Tensor *unchanged)
+{
+    uintptr_t lowest = UINTPTR_MAX;
+    for (const at::Tensor &block : blocks) {
+        if (!block.numel()) continue;
+        const void *data = access == Access::write ? block.mutable_data_ptr()
+                                                   : block.const_data_ptr();
+        use_directly(block, data, &block == unchanged ? Access::read : access);
+        lowest = std::min(lowest, address_of(block));
+    }
+    size_t *next = counts(blocks.size());
+    displacements = next;
+    for (const at::Tensor &block : blocks)
+        *next++ = block.numel() ? (address_of(block) - lowest) / real_bytes(block) : 0;
+    return reinterpret_cast<void *>(lowest);
+}
+
+void *Buffers::permuted(const at::Tensor &tensor, bool reads, bool writes,
+                        const hk_tool_strides *&order)
+{
+    if (tensor.is_contiguous()) return nullptr;
+    const std::optional<hk_tool_strides> strides = strides_of(tensor);
+    if (!strides || !tensor.is_non_overlapping_and_dense() || !is_aligned(tensor)) return nullptr;
+    order = store(*strides);
+    if (!writes)
+        return use_directly(tensor, const_cast<void *>(tensor.const_data_ptr()), Access::read);
+    void *data = tensor.mutable_data_ptr();
+    if (!operation_->follows_message(tensor)) return use_directly(tensor, data, Access::write);
+    // The copy keeps the order, so that the bits do not depend on what is still pending.
+    keep(tensor);
+    const at::Tensor flat = view_of(data, tensor.numel(), tensor.options());
+    void *staged = reads ? pack(flat) : stage(flat.nbytes());
+    copy_later(*operation_, staged, flat);
     return staged;
 }
 
@@ -511,7 +637,7 @@ void Buffers::shorten(Copy &entry)
         return;
     }
     void *const whole = stage(entry.bytes);
-    copy_values(view_like(whole, entry.tensor), entry.tensor);
+    pack_values(whole, entry.tensor);
     copy_bytes(whole, entry.source, received_bytes_);
     entry.source = whole;
 }
@@ -523,7 +649,7 @@ void Buffers::run_copies()
         if (entry.target)
             copy_bytes(entry.target, entry.source, entry.bytes);
         else
-            copy_values(entry.tensor, view_like(entry.source, entry.tensor));
+            unpack_values(entry.tensor, entry.source);
     }
 }
 

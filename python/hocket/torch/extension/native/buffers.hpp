@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// The memory of one operation. Contiguous tensors are used in place. Other tensors, and lists that
-// are not adjacent in memory, go through a staging buffer on the same device.
+// The memory of one operation. Contiguous tensors are used in place, and so are those that
+// hk_tool_options can describe. The others go through a staging buffer on the same device.
 #pragma once
 
 #include "error.hpp"
@@ -8,6 +8,7 @@
 
 #include <ATen/core/Tensor.h>
 #include <c10/core/Event.h>
+#include <hocket/unstable/layouts.h>
 
 #include <functional>
 
@@ -21,6 +22,13 @@ void check_tensors(const Caller &, at::TensorList, const at::Tensor &like);
 // Throws for an expanded tensor, whose elements share memory.
 void check_writable(const Caller &, const at::Tensor &);
 size_t total_bytes(at::TensorList);
+
+// Returns whether a list with one block per rank is better used in place than staged.
+bool can_scatter(at::TensorList);
+// Returns whether no output shares memory with another tensor. It leaves out `ignored`.
+bool are_separate(at::TensorList outputs, at::TensorList inputs, const at::Tensor *ignored);
+// Returns whether both are contiguous, and have the same memory.
+bool are_same_block(const at::Tensor &, const at::Tensor &);
 
 // Hides the backend's own tensor operations from autograd, and from Python unless `with_python`.
 class InternalDispatch {
@@ -50,6 +58,18 @@ class Buffers {
     void *output(const Caller &, at::TensorList, const at::Tensor *unchanged = nullptr);
     // Does both, for an operation in place.
     void *input_output(const Caller &, at::TensorList);
+    // Uses a list that has passed can_scatter() in place, and returns its lowest address. It only
+    // reads the one that `unchanged` points to.
+    void *scattered(at::TensorList, Access, const size_t *&displacements,
+                    const at::Tensor *unchanged = nullptr);
+    // Returns the memory of a CPU tensor that is a permutation of a contiguous one, and sets
+    // `order`. Returns NULL for any other.
+    void *permuted(const at::Tensor &, bool reads, bool writes, const hk_tool_strides *&order);
+    // Returns a copy that lives as long as the operation.
+    template <class T> const T *store(const T &value)
+    {
+        return new (stage_on_host(sizeof value)) T(value);
+    }
     // Like input() and output() for CPU tensors that each consist of so many equal blocks. The
     // memory has the first blocks of all tensors, then the second ones, and so on.
     const void *interleaved_input(at::TensorList, size_t blocks);

@@ -33,6 +33,8 @@ bool is_independent_send(const Work &work)
     return work.envelope && work.retrieveOpType() == c10d::OpType::SEND;
 }
 
+uint64_t place_of(const WorkPtr &work) { return work->place; }
+
 void destroy(Communicator &communicator)
 {
     const std::vector<WorkPtr> works = communicator.pending();
@@ -96,6 +98,11 @@ Error Communicator::error(hk_status status) const
     return {status, text};
 }
 
+std::list<WorkPtr> &Communicator::list_of(const Work &work)
+{
+    return work.is_collective() ? collectives_ : others_;
+}
+
 Communicator::Position Communicator::add(WorkPtr work)
 {
     const std::lock_guard lock(mutex_);
@@ -103,7 +110,9 @@ Communicator::Position Communicator::add(WorkPtr work)
     copy_back_count_ += work->needs_copy_back();
     staged_count_ += work->accesses.has_staged();
     if (is_independent_send(*work)) independent_sends_++;
-    return pending_.insert(pending_.end(), std::move(work));
+    work->place = ++added_count_;
+    std::list<WorkPtr> &list = list_of(*work);
+    return list.insert(list.end(), std::move(work));
 }
 
 void Communicator::remove(Position position)
@@ -114,22 +123,48 @@ void Communicator::remove(Position position)
     copy_back_count_ -= (*position)->needs_copy_back();
     staged_count_ -= (*position)->accesses.has_staged();
     if (is_independent_send(**position)) independent_sends_--;
-    removed.splice(removed.end(), pending_, position);
+    if ((*position)->place <= indexed_count_) index_.remove(position->get(), (*position)->accesses);
+    removed.splice(removed.end(), list_of(**position), position);
 }
 
 std::vector<WorkPtr> Communicator::pending()
 {
     if (!pending_count_) return {};
     const std::lock_guard lock(mutex_);
-    return {pending_.begin(), pending_.end()};
+    std::vector<WorkPtr> works;
+    std::ranges::merge(collectives_, others_, std::back_inserter(works), {}, place_of, place_of);
+    return works;
+}
+
+std::vector<WorkPtr> Communicator::pending_collectives()
+{
+    if (!pending_count_) return {};
+    const std::lock_guard lock(mutex_);
+    return {collectives_.begin(), collectives_.end()};
+}
+
+std::vector<WorkPtr> Communicator::pending_near(const MemoryAccess &access)
+{
+    const std::lock_guard lock(mutex_);
+    for (const std::list<WorkPtr> *list : {&collectives_, &others_})
+        for (auto at = list->rbegin(); at != list->rend() && (*at)->place > indexed_count_; ++at)
+            index_.add(at->get(), (*at)->accesses);
+    indexed_count_ = added_count_;
+    std::vector<WorkPtr> works;
+    for (Work *work : index_.near(access))
+        works.push_back(WorkPtr::reclaim_copy(work));
+    std::ranges::sort(works, {}, place_of);
+    works.erase(std::unique(works.begin(), works.end()), works.end());
+    return works;
 }
 
 bool Communicator::has_referenced_works()
 {
     if (is_inherited()) return false;
     const std::lock_guard lock(mutex_);
-    return std::any_of(pending_.begin(), pending_.end(),
-                       [](const WorkPtr &work) { return work.use_count() > 1; });
+    const auto is_referenced = [](const WorkPtr &work) { return work.use_count() > 1; };
+    return std::ranges::any_of(collectives_, is_referenced) ||
+           std::ranges::any_of(others_, is_referenced);
 }
 
 std::set<std::tuple<bool, bool, pthread_t, pthread_t>> Communicator::pending_calls()
@@ -137,9 +172,10 @@ std::set<std::tuple<bool, bool, pthread_t, pthread_t>> Communicator::pending_cal
     std::set<std::tuple<bool, bool, pthread_t, pthread_t>> calls;
     if (is_inherited()) return calls;
     const std::lock_guard lock(mutex_);
-    for (const WorkPtr &work : pending_)
-        calls.emplace(work->retrieveOpType() == c10d::OpType::SEND, work->is_collective(),
-                      work->issuer, work->waiter.load(std::memory_order_relaxed));
+    for (const std::list<WorkPtr> *list : {&collectives_, &others_})
+        for (const WorkPtr &work : *list)
+            calls.emplace(work->retrieveOpType() == c10d::OpType::SEND, work->is_collective(),
+                          work->issuer, work->waiter.load(std::memory_order_relaxed));
     return calls;
 }
 
@@ -167,12 +203,13 @@ void Communicator::copy_back_finished(uint64_t sequence_number)
     std::vector<WorkPtr> works;
     {
         const std::lock_guard lock(mutex_);
-        for (const WorkPtr &work : pending_) {
+        for (const WorkPtr &work : collectives_) {
             if (work->sequence_number >= sequence_number) break;
-            // A receive may stay posted, and must not slow every later wait.
-            if (work->needs_copy_back() && (is_poll || work->is_collective()))
-                works.push_back(work);
+            if (work->needs_copy_back()) works.push_back(work);
         }
+        if (is_poll)
+            std::ranges::copy_if(others_, std::back_inserter(works),
+                                 std::mem_fn(&Work::needs_copy_back));
     }
     for (const WorkPtr &work : works)
         work->test();

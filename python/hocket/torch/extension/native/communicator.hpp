@@ -6,6 +6,7 @@
 #include "behavior.hpp"
 #include "error.hpp"
 #include "issue_order.hpp"
+#include "memory_access.hpp"
 #include "trim_guard.hpp"
 
 #include <c10/util/intrusive_ptr.h>
@@ -69,7 +70,10 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     // The list of pending operations owns them, so the program may drop a Work at any time.
     Position add(WorkPtr);
     void remove(Position);
+    // These return the oldest first.
     std::vector<WorkPtr> pending();
+    std::vector<WorkPtr> pending_collectives();
+    std::vector<WorkPtr> pending_near(const MemoryAccess &); // at least those that overlap it
     size_t pending_count() const { return pending_count_; }
     bool has_staged_accesses() const { return staged_count_; }         // among the pending ones
     static bool has_independent_sends() { return independent_sends_; } // in any Communicator
@@ -97,6 +101,7 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
 
   private:
     void poll();
+    std::list<WorkPtr> &list_of(const Work &);
 
     static inline std::atomic<size_t> independent_sends_{0};
     const unsigned generation_ = fork_generation();
@@ -108,7 +113,10 @@ class Communicator : public std::enable_shared_from_this<Communicator> {
     std::atomic<size_t> staged_count_{0};    // of those with staged accesses
 
     std::mutex mutex_; // never held while a Work is destroyed, which may take the GIL
-    std::list<WorkPtr> pending_;
+    // Receives may stay posted, and must not slow the collectives.
+    std::list<WorkPtr> collectives_, others_;
+    uint64_t added_count_ = 0, indexed_count_ = 0; // see Work::place
+    AccessIndex index_;                            // pending_near() brings it up to date
     bool is_polling_ = false;
     size_t release_at_count_ = 0;
     std::chrono::steady_clock::time_point release_at_time_;

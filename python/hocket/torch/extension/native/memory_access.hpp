@@ -6,7 +6,9 @@
 #include <ATen/core/Tensor.h>
 
 #include <algorithm>
+#include <bit>
 #include <map>
+#include <set>
 
 namespace hocket {
 
@@ -60,6 +62,7 @@ class MemoryAccess {
 
   private:
     friend class MemoryAccesses;
+    friend class AccessIndex;
     using Terms = std::map<int64_t, int64_t, std::greater<>>; // stride in bytes: highest index
 
     bool is_write() const { return access_ == Access::write || access_ == Access::staged_write; }
@@ -128,9 +131,48 @@ class MemoryAccesses {
     }
 
   private:
+    friend class AccessIndex;
     c10::SmallVector<MemoryAccess, 2> all_;
     intptr_t longest_ = 0;
     bool has_staged_ = false;
+};
+
+class Work;
+
+// Finds the operations whose accesses are near some memory, however many others there are. Among
+// extents of similar length, those that reach an address begin shortly before it.
+class AccessIndex {
+  public:
+    void add(Work *work, const MemoryAccesses &accesses)
+    {
+        for (const MemoryAccess &access : accesses.all_)
+            by_width_[width_of(access)].emplace(access.begin_, work);
+    }
+
+    void remove(Work *work, const MemoryAccesses &accesses)
+    {
+        for (const MemoryAccess &access : accesses.all_)
+            by_width_[width_of(access)].erase({access.begin_, work});
+    }
+
+    // Returns at least those that overlap it, some of them repeatedly.
+    std::vector<Work *> near(const MemoryAccess &access) const
+    {
+        std::vector<Work *> found;
+        for (const auto &[width, begins] : by_width_)
+            for (auto at = begins.lower_bound({access.begin_ - (intptr_t{1} << width), nullptr});
+                 at != begins.end() && at->first < access.end_; ++at)
+                found.push_back(at->second);
+        return found;
+    }
+
+  private:
+    static int width_of(const MemoryAccess &access)
+    {
+        return static_cast<int>(std::bit_width(static_cast<size_t>(access.end_ - access.begin_)));
+    }
+
+    std::map<int, std::set<std::pair<intptr_t, Work *>>> by_width_;
 };
 
 } // namespace hocket

@@ -16,6 +16,9 @@ namespace {
 // on a measurement, because packing changes the order of summation.
 constexpr size_t max_packed_local_bytes = 16 << 10, max_packed_remote_bytes = 4 << 20;
 
+// With more pending operations, an index finds those that use some memory.
+constexpr size_t max_scanned_works = 16;
+
 c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
 {
     const at::TensorList tensors = inputs.empty() ? outputs : inputs;
@@ -66,14 +69,35 @@ void Operation::set_envelope(int peer, int tag)
 
 void Operation::find_earlier()
 {
-    if (!std::exchange(has_found_earlier_, true) && !communicator_->is_inherited())
-        earlier_ = communicator_->pending();
+    if (std::exchange(has_found_earlier_, true) || communicator_->is_inherited()) return;
+    earlier_count_ = communicator_->pending_count();
+    if (earlier_count_ <= max_scanned_works) earlier_ = communicator_->pending();
+}
+
+const std::vector<WorkPtr> &Operation::earlier_near(const MemoryAccess &access)
+{
+    if (earlier_count_ > max_scanned_works) earlier_ = communicator_->pending_near(access);
+    return earlier_;
+}
+
+bool Operation::follows_message(at::TensorList tensors)
+{
+    if (backend_.behavior.independent_messages) return false;
+    find_earlier();
+    for (const at::Tensor &tensor : tensors) {
+        if (!earlier_count_ || !tensor.numel()) continue;
+        const MemoryAccess access(tensor, Access::staged_write);
+        for (const WorkPtr &work : earlier_near(access))
+            if (work->is_point_to_point() && work->accesses.find_conflict(access)) return true;
+    }
+    return false;
 }
 
 void Operation::order(MemoryAccess access)
 {
     if (!needs_order(access.kind())) return;
-    for (auto work = earlier_.rbegin(); work != earlier_.rend(); ++work) {
+    const std::vector<WorkPtr> &earlier = earlier_near(access);
+    for (auto work = earlier.rbegin(); work != earlier.rend(); ++work) {
         const MemoryAccess *other = (*work)->accesses.find_conflict(access);
         if (!other) continue;
         if ((*work)->envelope != work_->envelope) {
@@ -207,11 +231,12 @@ BaseWorkPtr Operation::issue(Issue call)
 BaseWorkPtr Operation::issue(hk_call call)
 {
     untype_if_empty(call);
-    return issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
+    return issue([&](hk_comm *comm, const hk_options *common, hk_request **request) {
+        const CallOptions options(common, call.options);
         call.size = sizeof call;
         call.try_now = !mode_.async && !is_coalesced_;
         call.comm = comm;
-        call.options = options;
+        call.options = options.get();
         const hk_status status = hk_run(&call);
         *request = call.request;
         return status;

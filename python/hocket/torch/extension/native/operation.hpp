@@ -31,6 +31,11 @@ class Operation : public Caller {
 
     Work &work() { return *work_; }
     Buffers &buffers() { return work_->buffers; }
+    // Returns whether the program may overwrite the inputs of a reduce_scatter before it ends.
+    bool outlives_inputs() const
+    {
+        return backend_.behavior.independent_messages && (mode_.async || is_coalesced_);
+    }
     void check_single(at::TensorList, const char *argument) const;
     void check_one_per_rank(at::TensorList) const;
     int checked_root(int64_t root) const;
@@ -50,21 +55,25 @@ class Operation : public Caller {
     bool needs_order(Access access)
     {
         if (access >= Access::staged_read) find_earlier();
-        return !earlier_.empty() ||
-               (access != Access::staged_read && (mode_.async || is_coalesced_));
+        return earlier_count_ || (access != Access::staged_read && (mode_.async || is_coalesced_));
     }
+    // Returns whether a write to one of these would have to wait for a send or receive. If it is
+    // staged instead, the peers need not wait too.
+    bool follows_message(at::TensorList);
     // Makes the operation follow the pending ones that conflict with the access, and later ones
     // follow this one. It never waits.
     void order(MemoryAccess);
 
     BaseWorkPtr issue(Issue);
     // Issues one of hk_run's operations, which lets a repeated blocking call take the fast path.
+    // Its options are NULL, or a Transfer's layout.
     BaseWorkPtr issue(hk_call);
     // Issues several operations that start together. They must ignore the request.
     BaseWorkPtr issue_group(Issue);
 
   private:
     void find_earlier();
+    const std::vector<WorkPtr> &earlier_near(const MemoryAccess &);
 
     Backend &backend_;
     const std::shared_ptr<Communicator> &communicator_; // the backend's when the call began
@@ -74,6 +83,7 @@ class Operation : public Caller {
     const ProfilerEvent event_;
     WorkPtr work_;
     std::vector<WorkPtr> earlier_; // what order() compares with, the oldest first
+    size_t earlier_count_ = 0;     // of all pending operations
     bool has_found_earlier_ = false;
     int sizes_tag_ = 0;
 };
@@ -84,5 +94,26 @@ inline hk_options copy_options(const hk_options *options)
     const hk_options defaults = HK_OPTIONS_INIT;
     return options ? *options : defaults;
 }
+
+// Combines those options with a Transfer's layout, which may be NULL.
+class CallOptions {
+  public:
+    CallOptions(const hk_options *common, const hk_options *layout) : options_(common)
+    {
+        if (!layout) return;
+        all_ = *reinterpret_cast<const hk_tool_options *>(layout);
+        all_.base = copy_options(common);
+        all_.base.size = sizeof all_;
+        all_.base.priority = HK_TOOL_OPTIONS;
+        options_ = &all_.base;
+    }
+    CallOptions(const CallOptions &) = delete;
+
+    const hk_options *get() const { return options_; }
+
+  private:
+    const hk_options *options_;
+    hk_tool_options all_;
+};
 
 } // namespace hocket

@@ -8,35 +8,44 @@
 namespace hocket {
 namespace {
 
-// Reduces the tensors as one vector.
-hk_call all_reduce_call(Operation &op, at::TensorList tensors, const c10d::ReduceOp &reduce_op)
+// Reduces the tensors as one vector. With `in_order`, `recv` is a plain array.
+hk_call all_reduce_call(Operation &op, at::TensorList tensors, const c10d::ReduceOp &reduce_op,
+                        bool in_order = false)
 {
     check_tensors(op, tensors, tensors[0]);
     const Reduction type = reduction(op, tensors[0].scalar_type(), reduce_op);
-    void *data = op.buffers().input_output(op, tensors);
-    return {.send = data,
-            .recv = data,
+    const Transfer data = Transfer::in_place(op, tensors, true, true, in_order);
+    return {.send = data.send,
+            .recv = data.recv,
             .count = total_count(tensors, type),
             .dtype = type.dtype,
             .op = type.op,
-            .operation = HK_ALL_REDUCE};
+            .operation = HK_ALL_REDUCE,
+            .options = data.layout};
 }
 
 // `inputs` is the whole of one output, or has a whole of the same type for each of several.
+Transfer reduce_scatter_buffers(Operation &op, at::TensorList outputs, at::TensorList inputs,
+                                int ranks)
+{
+    if (outputs.size() > 1)
+        return {op.buffers().interleaved_input(inputs, ranks), op.buffers().output(op, outputs)};
+    return op.outlives_inputs() ? Transfer::to_block(op, inputs, outputs)
+                                : Transfer::from_list(op, inputs, outputs[0]);
+}
+
 hk_call reduce_scatter_call(Operation &op, at::TensorList outputs, at::TensorList inputs, int ranks,
                             const c10d::ReduceOp &reduce_op)
 {
     const Reduction type = reduction(op, outputs[0].scalar_type(), reduce_op);
-    const auto [send, recv] = outputs.size() == 1
-                                  ? Transfer::to_block(op, inputs, outputs)
-                                  : Transfer{op.buffers().interleaved_input(inputs, ranks),
-                                             op.buffers().output(op, outputs)};
+    const auto [send, recv, layout] = reduce_scatter_buffers(op, outputs, inputs, ranks);
     return {.send = send,
             .recv = recv,
             .count = total_count(outputs, type),
             .dtype = type.dtype,
             .op = type.op,
-            .operation = HK_REDUCE_SCATTER};
+            .operation = HK_REDUCE_SCATTER,
+            .options = layout};
 }
 
 // Returns the reduction of this rank's tensors. For AVG that is their sum, as in Gloo.
@@ -96,7 +105,7 @@ BaseWorkPtr Backend::allreduce(Tensors &tensors, const c10d::AllreduceOptions &o
     const at::Tensor local = op.buffers().combined(
         tensors,
         [kind = options.reduceOp.op_](at::TensorList all) { return reduce_locally(all, kind); });
-    const hk_call call = all_reduce_call(op, local, options.reduceOp);
+    const hk_call call = all_reduce_call(op, local, options.reduceOp, /*in_order=*/true);
     for (const at::Tensor &tensor : tensors)
         op.buffers().copy_later(op, call.recv, tensor);
     return op.issue(call);
@@ -130,8 +139,9 @@ BaseWorkPtr Backend::reduce_parts(const std::vector<Part> &parts, const at::Tens
         if (algorithm) options.algorithm = algorithm->c_str();
         if (residual && residual->numel()) options.residual = op.buffers().residual(op, *residual);
         if (scatters) check_whole(op, input, "input", output, "output", size_);
-        calls.emplace_back(scatters ? reduce_scatter_call(op, output, input, size_, common.reduceOp)
-                                    : all_reduce_call(op, output, common.reduceOp),
+        calls.emplace_back(scatters
+                               ? reduce_scatter_call(op, output, input, size_, common.reduceOp)
+                               : all_reduce_call(op, output, common.reduceOp, /*in_order=*/true),
                            options);
         op.buffers().copy_later(op, calls.back().first.recv, targets);
     }
@@ -147,14 +157,15 @@ BaseWorkPtr Backend::reduce(Tensors &tensors, const c10d::ReduceOptions &options
     check_writable(op, tensor); // on every rank, so that all refuse the call
     const Reduction type = reduction(op, tensor.scalar_type(), options.reduceOp);
     const int root = op.checked_root(options.rootRank);
-    void *recv = root == rank_ ? op.buffers().input_output(op, tensor) : nullptr;
-    return op.issue({.send = root == rank_ ? recv : op.buffers().input(tensor),
-                     .recv = recv,
+    const Transfer data = Transfer::in_place(op, tensor, true, root == rank_);
+    return op.issue({.send = data.send,
+                     .recv = root == rank_ ? data.recv : nullptr,
                      .count = type.count(tensor),
                      .dtype = type.dtype,
                      .op = type.op,
                      .root = root,
-                     .operation = HK_REDUCE});
+                     .operation = HK_REDUCE,
+                     .options = data.layout});
 }
 
 BaseWorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &input_lists,
@@ -168,11 +179,11 @@ BaseWorkPtr Backend::reduce_scatter(Tensors &outputs, TensorLists &input_lists,
     if (have_equal_sizes(inputs))
         return op.issue(reduce_scatter_call(op, output, inputs, size_, options.reduceOp));
     const Reduction type = reduction(op, output.scalar_type(), options.reduceOp);
-    const Transfer data = Transfer::to_block(op, inputs, output);
+    const Transfer data = reduce_scatter_buffers(op, output, inputs, size_);
     const size_t *counts = counts_of(op, inputs, type);
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_reduce_scatter_v(data.send, data.recv, counts, nullptr, type.dtype, type.op, comm,
-                                   options, request);
+                                   CallOptions(options, data.layout).get(), request);
     });
 }
 

@@ -21,7 +21,8 @@ hk_call all_gather_call(const Transfer &data, at::TensorList inputs)
             .recv = data.recv,
             .count = total_count(inputs, type),
             .dtype = type.dtype,
-            .operation = HK_ALL_GATHER};
+            .operation = HK_ALL_GATHER,
+            .options = data.layout};
 }
 
 // Gathers each of `inputs`, which have one type, into its own tensor of `outputs`.
@@ -75,13 +76,14 @@ const size_t *split_counts(Operation &op, const at::Tensor &tensor, const char *
 // Only the root has outputs.
 Transfer gather_buffers(Operation &op, const at::Tensor &input, at::TensorList outputs, int root)
 {
-    if (root == op.rank) return Transfer::to_whole(op, input, outputs);
+    if (root == op.rank) return Transfer::to_list(op, input, outputs);
     return {op.buffers().input(input), nullptr};
 }
 
 // all_to_all cannot be in place.
 Transfer exchange_buffers(Operation &op, at::TensorList outputs, at::TensorList inputs)
 {
+    if (const auto direct = Transfer::scattered(op, inputs, outputs)) return *direct;
     void *recv = op.buffers().output(op, outputs);
     return {op.buffers().without_overlap(inputs, recv, total_bytes(outputs), nullptr), recv};
 }
@@ -91,7 +93,7 @@ BaseWorkPtr issue_all_to_all_v(Operation &op, const Transfer &data, const size_t
 {
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_all_to_all_v(data.send, send_counts, nullptr, data.recv, recv_counts, nullptr,
-                               dtype, comm, options, request);
+                               dtype, comm, CallOptions(options, data.layout).get(), request);
     });
 }
 
@@ -109,16 +111,17 @@ BaseWorkPtr Backend::broadcast(Tensors &tensors, const c10d::BroadcastOptions &o
     const ElementType type = element_type(tensor.scalar_type());
     const int root = op.checked_root(options.rootRank);
     // In place, the root's buffer is only read.
-    void *data = root == rank_ ? const_cast<void *>(op.buffers().input(tensor))
-                               : op.buffers().output(op, tensor);
+    const Transfer data = Transfer::in_place(op, tensor, root == rank_, root != rank_,
+                                             /*in_order=*/tensors.size() > 1);
     for (const at::Tensor &other : tensors)
-        if (&other != &tensor) op.buffers().copy_later(op, data, other);
-    return op.issue({.send = data,
-                     .recv = data,
+        if (&other != &tensor) op.buffers().copy_later(op, data.recv, other);
+    return op.issue({.send = data.send,
+                     .recv = data.recv,
                      .count = type.count(tensor),
                      .dtype = type.dtype,
                      .root = root,
-                     .operation = HK_BROADCAST});
+                     .operation = HK_BROADCAST,
+                     .options = data.layout});
 }
 
 BaseWorkPtr Backend::allgather(TensorLists &output_lists, Tensors &inputs,
@@ -147,13 +150,13 @@ BaseWorkPtr Backend::allgather(TensorLists &output_lists, Tensors &inputs,
     }
     const at::Tensor &input = inputs[0];
     check_blocks(op, outputs, "output", input, "input");
-    const Transfer data = Transfer::to_whole(op, input, outputs);
+    const Transfer data = Transfer::to_list(op, input, outputs);
     if (have_equal_sizes(outputs)) return op.issue(all_gather_call(data, input));
     const ElementType type = element_type(input.scalar_type());
     const size_t *counts = counts_of(op, outputs, type);
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
-        return hk_all_gather_v(data.send, data.recv, counts, nullptr, type.dtype, comm, options,
-                               request);
+        return hk_all_gather_v(data.send, data.recv, counts, nullptr, type.dtype, comm,
+                               CallOptions(options, data.layout).get(), request);
     });
 }
 
@@ -231,7 +234,7 @@ BaseWorkPtr Backend::gather(TensorLists &output_lists, Tensors &inputs,
     const size_t *counts = root == rank_ ? counts_of(op, outputs, type) : nullptr;
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_gather_v(data.send, type.count(input), data.recv, counts, nullptr, type.dtype,
-                           root, comm, options, request);
+                           root, comm, CallOptions(options, data.layout).get(), request);
     });
 }
 
@@ -267,14 +270,14 @@ BaseWorkPtr Backend::scatter(Tensors &outputs, TensorLists &input_lists,
     const size_t *counts = nullptr;
     if (root == rank_) {
         check_blocks(op, inputs, "input", output, "output");
-        data = Transfer::to_block(op, inputs, output);
+        data = Transfer::from_list(op, inputs, output);
         counts = counts_of(op, inputs, type);
     } else {
         data.recv = op.buffers().output(op, output);
     }
     return op.issue([&](hk_comm *comm, const hk_options *options, hk_request **request) {
         return hk_scatter_v(data.send, counts, nullptr, data.recv, type.count(output), type.dtype,
-                            root, comm, options, request);
+                            root, comm, CallOptions(options, data.layout).get(), request);
     });
 }
 

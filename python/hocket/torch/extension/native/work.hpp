@@ -42,6 +42,7 @@ class Work final : public c10d::Work {
     int64_t row_length = 0; // if not 0, the value is a list of lists of this length
     size_t bytes = 0;
     uint64_t sequence_number = 0;
+    uint64_t place = 0;     // among the pending operations, from 1; their Communicator sets it
     uint64_t record_id = 0; // in the flight recorder; 0: none
 
     const pthread_t issuer = pthread_self();
