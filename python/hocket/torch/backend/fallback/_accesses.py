@@ -6,15 +6,20 @@ The library orders operations itself, but sees only the copy of a staged tensor.
 
 from __future__ import annotations
 
+import bisect
+import itertools
+import os
 import threading
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from torch import Tensor
 
+from .... import _threads
 from ...._handle import SLICE_US, Handle, Request
 from ...._library import WAIT_EXPIRED
+from ._layouts import Layout
 
 # The addresses where a tensor begins and ends. Unless it is contiguous, also the stride in bytes
 # and the highest index of each dimension. Plain tuples are much faster to create than named ones.
@@ -22,9 +27,10 @@ Extent = tuple[int, int, Sequence[tuple[int, int]]]
 # The name, peer and tag of an independent message. Only calls with equal values run in order.
 Envelope = tuple[str, int, int]
 Access = tuple[Extent, bool, bool, "Envelope | None"]  # is it a write? is it staged?
+Entry = tuple[int, int, "Request | Call", Access]  # where it begins, a serial number, its owner
 
 
-def _extent(t: Tensor) -> Extent:
+def extent_of(t: Tensor) -> Extent:
     begin = t.data_ptr()
     if t.is_contiguous():  # as every empty tensor is
         return begin, begin + t.nbytes, ()
@@ -50,42 +56,137 @@ def _has_sum(terms: Sequence[tuple[int, int]], wanted: int, most: int) -> bool:
     return stride == 1 or any(_has_sum(terms[1:], wanted - i * stride, rest) for i in indices)
 
 
+class Unfinished:
+    """Knows whether any of some requests is unfinished, in amortized constant time."""
+
+    def __init__(self) -> None:
+        self._requests: deque[Request | Call] = deque()
+        self._lock = _threads.Lock()
+
+    def add(self, request: Request | Call) -> None:
+        with self._lock:
+            for _ in range(min(2, len(self._requests))):
+                if not (other := self._requests.popleft()).done:
+                    self._requests.append(other)
+            self._requests.append(request)
+
+    def __bool__(self) -> bool:
+        if not self._requests:
+            return False
+        with self._lock:
+            while self._requests and self._requests[0].done:
+                self._requests.popleft()
+            return bool(self._requests)
+
+
+sends = Unfinished()  # of all groups
+
+
+def _after_fork() -> None:
+    global sends
+    sends = Unfinished()
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+class Index:
+    """The accesses of pending operations. See AccessIndex in memory_access.hpp."""
+
+    def __init__(self) -> None:
+        self.staged = Unfinished()
+        self._lock = _threads.Lock()
+        self._numbers = itertools.count()
+        self._new: list[tuple[Request | Call, list[Access]]] = []  # near() sorts them in
+        self._by_width: dict[int, list[Entry]] = {}
+        self._size = self._pruned_size = 0
+
+    def add(self, owner: Request | Call, accesses: list[Access]) -> None:
+        if any(access[2] for access in accesses):
+            self.staged.add(owner)
+        with self._lock:
+            self._new.append((owner, accesses))
+            self._size += len(accesses) or 1
+            if self._size > 2 * self._pruned_size + 16:
+                self._prune()
+
+    def _prune(self) -> None:
+        self._new = [new for new in self._new if not new[0].done]
+        lists = ((w, [e for e in found if not e[2].done]) for w, found in self._by_width.items())
+        self._by_width = {width: entries for width, entries in lists if entries}
+        lengths = (len(new[1]) or 1 for new in self._new), map(len, self._by_width.values())
+        self._size = self._pruned_size = sum(itertools.chain(*lengths))
+
+    def __bool__(self) -> bool:
+        return bool(self._size)
+
+    def near(self, first: int, end: int) -> list[Entry]:
+        """Returns those that overlap this memory, the newest first."""
+        found = []
+        with self._lock:
+            for owner, accesses in self._new:
+                for access in () if owner.done else accesses:
+                    begin, stop, _ = access[0]
+                    entries = self._by_width.setdefault((stop - begin).bit_length(), [])
+                    bisect.insort(entries, (begin, next(self._numbers), owner, access))
+            self._new.clear()
+            for width, entries in self._by_width.items():
+                low = bisect.bisect(entries, (first - (1 << width),))
+                found += entries[low : bisect.bisect(entries, (end,), low)]
+        if found:
+            found = [e for e in found if first < e[3][0][1] and not e[2].done]
+            found.sort(key=lambda entry: -entry[1])
+        return found
+
+
 class Call:
     """An operation that is being prepared, or several that a coalescing block has collected."""
 
     request: Request  # of collected ones, once they are issued
+    done = is_collective = False  # as far as later calls in that block know
     is_gated = False  # it starts only when its predecessors have finished
     envelope: Envelope | None = None
-    _knows_all = False
+    layout: Layout | None = None  # of the memory that was taken last
 
-    def __init__(self, handle: Handle, earlier: Sequence[Request | Call]) -> None:
-        """``earlier`` has at least the pending operations with staged accesses."""
+    def __init__(self, handle: Handle, earlier: Sequence[Index]) -> None:
+        """``earlier`` has the newest operations first."""
         self._handle, self._earlier = handle, earlier
         self.accesses: list[Access] = []  # what later calls may have to follow
         self.predecessors: list[Request | Call] = []
         self.copies: list[Callable[[], Any]] = []  # of its inputs, if it is gated
 
+    def take_layout(self) -> Layout | None:
+        layout, self.layout = self.layout, None
+        return layout
+
     def report(self, tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
         """See Operation::order."""
-        if is_staged and not self._knows_all:
-            collected = (call for call in self._earlier if isinstance(call, Call))
-            self._earlier = [*self._handle._pending.copy().values(), *collected]
-            self._knows_all = True
-        for t in tensors if self._earlier or is_write or not is_staged else ():
-            extent = _extent(t)
+        earlier = [index for index in self._earlier if (index if is_staged else index.staged)]
+        if is_staged and not is_write and not earlier:
+            return
+        envelope = self.envelope
+        for extent in map(extent_of, tensors):
             if extent[0] != extent[1]:
-                self._follow_conflicts(access := (extent, is_write, is_staged, self.envelope))
-                self.accesses.append(access)
+                self.accesses.append(access := (extent, is_write, is_staged, envelope))
+                if earlier:
+                    self._follow_conflicts(access, earlier)
 
-    def _follow_conflicts(self, access: Access) -> None:
+    def follows_message(self, tensors: Sequence[Tensor]) -> bool:
+        """See Operation::follows_message."""
+        return any(
+            not owner.is_collective and not access[3]
+            for index in filter(None, self._earlier)
+            for first, end, _ in map(extent_of, tensors)
+            for _, _, owner, access in index.near(first, end)
+        )
+
+    def _follow_conflicts(self, access: Access, indexes: Sequence[Index]) -> None:
         extent, is_write, is_staged, envelope = access
-        first, end, _ = extent
-        for earlier in reversed(self._earlier):
-            for other, other_is_write, other_is_staged, other_envelope in earlier.accesses:
+        for index in indexes:
+            for _, _, earlier, found in index.near(extent[0], extent[1]):
+                other, other_is_write, other_is_staged, other_envelope = found
                 if (
-                    other[0] < end
-                    and first < other[1]
-                    and (is_write or other_is_write)
+                    (is_write or other_is_write)
                     and (is_staged or other_is_staged)
                     and _share_byte(extent, other)
                 ):
@@ -97,15 +198,15 @@ class Call:
                     self.is_gated |= not (is_write and is_staged)
                     if other_is_write and other == extent:
                         return
-                    break
 
     def after_sends(self, post: Callable[[], None]) -> Callable[[], None]:
         """Returns ``post`` with a first step that saves the data of pending sends from it."""
-        handle = self._handle
-        targets = [(a[0][0], a[0][1] - a[0][0]) for a in self.accesses if a[1] and a[2]]
+        handle, accesses, is_receive = self._handle, self.accesses, bool(self.envelope)
 
         def release_and_post() -> None:
-            for target in targets:
+            written = (a[0] for a in accesses if a[1] and a[2]) if is_receive or sends else ()
+            for first, end, _ in written:
+                target = first, end - first
                 status = handle.lib.hold.hk_tool_release_memory(handle.at, *target, 0)
                 while status == WAIT_EXPIRED:
                     status = handle.lib.free.hk_tool_release_memory(handle.at, *target, SLICE_US)
@@ -131,12 +232,24 @@ def report(tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
     current.call.report(tensors, is_write, is_staged)
 
 
+def are_separate(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> bool:
+    """Returns whether no output shares memory with another tensor."""
+    written_end = used_end = 0
+    extents = ((*extent_of(t)[:2], i < len(outputs)) for i, t in enumerate((*outputs, *inputs)))
+    for first, end, is_output in sorted(extent for extent in extents if extent[0] < extent[1]):
+        if first < (used_end if is_output else written_end):
+            return False
+        used_end = max(used_end, end)
+        written_end = end if is_output else written_end
+    return True
+
+
 def find_aliases(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> Iterator[int]:
     """Yields the indices of the aliased outputs. See find_aliases in buffers.cpp."""
     tensors = outputs if inputs is outputs else [*outputs, *inputs]
     chains: list[list[int]] = []
     reached = 0
-    extents = enumerate(map(_extent, tensors))
+    extents = enumerate(map(extent_of, tensors))
     for first, end, i in sorted((first, end, i) for i, (first, end, _) in extents if first < end):
         if first >= reached:
             chains.append([])

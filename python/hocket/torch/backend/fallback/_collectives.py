@@ -34,7 +34,7 @@ from .._group import coalescing_block
 from . import _accesses, _predecessors
 from ._guards import Form, guarded, unsupported
 from ...base._messages import ANY_SOURCE
-from ._options import OptionsAddress, amended, shared_options, tag_of_types
+from ._options import OptionsAddress, Plan, amended, plan_packing, shared_options, tag_of_types
 from ._tensors import (
     MAX,
     NUMBERS,
@@ -43,9 +43,14 @@ from ._tensors import (
     Post,
     alike,
     check,
+    in_place,
+    interleaved_source,
+    interleaved_target,
     joined,
     movable,
+    packed,
     reduction,
+    scattered,
     sizes,
     source,
     spread,
@@ -69,8 +74,12 @@ from ._work import (
 LT = list[Tensor]
 LLT = list[list[Tensor]]
 Prepared = tuple[tuple[Any, ...], Any, "Post | None"]  # a call, what it keeps alive, what follows
+Memory = tuple[int, int, Any, "Post | None"]  # send, recv, what keeps them alive, what follows
 _AllreduceOptions = _c10d.AllreduceOptions
 _SUM, _HK_SUM = _c10d.ReduceOp.SUM, OPS[SUM]
+_TAGS = (
+    ". Tags stand for dtypes, and for a coalesced call's sizes: pass the same sizes on all ranks"
+)
 _STRIDED = torch.strided
 _profiled: Callable[[], bool] = torch.autograd._profiler_enabled  # type: ignore[attr-defined]
 _PLAIN = {torchs: ours for torchs, ours in OPS.items() if torchs <= MAX}  # for all NUMBERS
@@ -120,7 +129,7 @@ class Collectives:
         self._local = threading.local()
         self._collecting = 0  # threads between start_coalescing and end_coalescing
         self._in_flight: deque[Request] = deque()  # asynchronous collectives, for barrier
-        self._staged_calls: list[Request] = []  # asynchronous operations with staged accesses
+        self._index = _accesses.Index()  # of asynchronous operations
         self._in_flight_lock = _threads.Lock()
         self._hold = hold = handle.lib.hold
         self._point_to_point = (hold.hk_send, hold.hk_recv, hold.hk_recv_max)
@@ -152,8 +161,8 @@ class Collectives:
         if options == -1:
             options = _options(opts)
         tag = self._tag_of_types((*result, *(inputs or ())))
-        if tag and function not in self._point_to_point:
-            options = amended(options, tag)
+        if function not in self._point_to_point:
+            options = amended(options, tag, None, _accesses.current.call.take_layout())
         if self._collecting or _accesses.current.call.predecessors:
             w = self._together(opts, [((function, *call, options), keep, post)], result, [])
             w._source = source
@@ -183,14 +192,13 @@ class Collectives:
     def _track(self, request: Request, result: LT, collective: bool) -> None:
         """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
         register_in_flight(request, result)
-        request.accesses = _accesses.current.call.lasting_accesses()
-        if any(is_staged for _, _, is_staged, _ in request.accesses):
-            with self._in_flight_lock:
-                self._staged_calls = [*self._staged_calls, request]
+        request.is_collective |= collective
+        self._index.add(request, _accesses.current.call.lasting_accesses())
+        if request.sends:
+            _accesses.sends.add(request)
         if request.needs_post():
             finish_in_background(request)
         if collective:
-            request.is_collective = True
             with self._in_flight_lock:
                 while self._in_flight and self._in_flight[0].done:
                     self._in_flight.popleft()
@@ -198,16 +206,13 @@ class Collectives:
 
     def _begin_call(self) -> None:
         """Call it before taking any memory."""
-        earlier: list[Any] = self._staged_calls
-        if earlier:
-            with self._in_flight_lock:
-                earlier = self._staged_calls = [r for r in self._staged_calls if not r.done]
+        earlier = [self._index]
         if self._collecting and self._collected() is not None:
-            earlier = [*earlier, self._local.batch]
+            earlier.insert(0, self._local.index)
         _accesses.current.call = _accesses.Call(self._handle, earlier)
 
     def _pending_writers(self, tensors: LT) -> list[Any]:
-        call = _accesses.Call(self._handle, ())
+        call = _accesses.Call(self._handle, [self._index])
         call.report(tensors, is_write=False, is_staged=True)
         return call.predecessors
 
@@ -274,7 +279,7 @@ class Collectives:
             return self._allreduce_any(tensors, opts)
         at = t.data_ptr()
         is_async = getattr(opts, "asyncOp", True)
-        is_ordered = is_async or self._staged_calls or _callbacks.program_key
+        is_ordered = is_async or self._index.staged or _callbacks.program_key
         if self._collecting or is_ordered or _profiled():
             _accesses.report(tensors, is_write=True, is_staged=False)
             if self._buckets is not None and is_async:
@@ -320,24 +325,54 @@ class Collectives:
     def _reduced(self, t: Tensor, opts: Any, what: str) -> Prepared:
         check(t, what)
         code, parts, op = self._reduction(opts, t, what, t.numel())
-        x, post = target(t, True, what)
+        x, post = in_place(t, True, True, what)
         return (x.data_ptr(), x.data_ptr(), x.numel() * parts, code, op), x, post
 
     @guarded("all_reduce_coalesced", tensors=Form.LIST)
     def allreduce_coalesced(self, tensors: LT, opts: Any = None) -> HocketWork:
         """Each in place, all at once."""
-        targets, last = without_aliases(tensors, tensors, "all_reduce")
-        issued = [self._reduced(t, opts, "all_reduce") for t in targets]
-        return self._coalesced("hk_all_reduce", issued, tensors, tensors, opts, last)
+        plan = self._plan(tensors, "all_reduce", sums=True)
+        targets, last = tensors, None
+        if (
+            len(plan[0]) > 1
+        ):  # a single collective reads all tensors first, and writes them in order
+            targets, last = without_aliases(tensors, tensors, "all_reduce")
+
+        def prepare(indices: list[int]) -> Prepared:
+            if len(indices) == 1:
+                return self._reduced(targets[indices[0]], opts, "all_reduce")
+            code, parts, op = self._reduction(opts, targets[indices[0]], "all_reduce", 1)
+            x, post = packed([targets[i] for i in indices], "all_reduce")
+            return (x.data_ptr(), x.data_ptr(), x.numel() * parts, code, op), x, post
+
+        return self._coalesced("hk_all_reduce", plan, prepare, tensors, tensors, opts, last)
+
+    def _plan(self, wholes: LT, what: str, copies: int = 1, sums: bool = False) -> Plan:
+        for t in wholes:
+            check(t, what)
+        routes = self._handle.routes()
+        spans_hosts = routes.sums_span_hosts if sums else routes.shared_ranks < self._size
+        plan = plan_packing(wholes, copies, spans_hosts)
+        if plan[1]:
+            self._handle.error_suffixes[Mismatch.status] = _TAGS
+        return plan
 
     def _coalesced(
-        self, name: str, issued: list[Prepared], outs: LT, ins: LT, opts: Any, last: Post | None
+        self,
+        name: str,
+        plan: Plan,
+        prepare: Callable[[list[int]], Prepared],
+        outs: LT,
+        ins: LT,
+        opts: Any,
+        last: Post | None,
     ) -> HocketWork:
-        options, function = _options(opts), getattr(self._hold, name)
-        batch = [
-            ((function, *call, amended(options, self._tag_of_types([t]))), keep, post)
-            for (call, keep, post), t in zip(issued, ins)
-        ]
+        options, function, batch = _options(opts), getattr(self._hold, name), []
+        for indices in plan[0]:
+            call, keep, post = prepare(indices)
+            tag = plan[1] ^ self._tag_of_types([ins[indices[0]]])
+            own = amended(options, tag, None, _accesses.current.call.take_layout())
+            batch.append(((function, *call, own), keep, post))
         return self._together(opts, batch, outs, ins, name, last)
 
     def _together(
@@ -361,7 +396,8 @@ class Collectives:
         if collected is not None and not _accesses.current.call.predecessors:
             collected.extend((call, None, None) for call in calls[1:])
             collected.append((calls[0], storages((keep, result)), after))
-            self._local.batch.accesses += _accesses.current.call.lasting_accesses()
+            self._local.batch.accesses += (lasting := _accesses.current.call.lasting_accesses())
+            self._local.index.add(self._local.batch, lasting)
             self._local.result += result
             return work(None, result)
         if collected is not None:  # it may follow a collected one
@@ -408,7 +444,7 @@ class Collectives:
         writable(t, "reduce")  # on every rank alike: else the others would be left in it
         code, parts, op = self._reduction(opts, t, "reduce", t.numel())
         root = getattr(opts, "rootRank", 0)
-        x, post = target(t, True, "reduce") if root == self._rank else (source(t), None)
+        x, post = in_place(t, True, root == self._rank, "reduce")
         into = x.data_ptr() if root == self._rank else 0
         call = (x.data_ptr(), into, x.numel() * parts, code, op, root)
         return self._go(opts, self._hold.hk_reduce, call, [t], x, post)
@@ -421,15 +457,36 @@ class Collectives:
         alike([out, *parts], "reduce_scatter")
         counts = [t.numel() for t in parts]
         code, of, op = self._reduction(opts, out, "reduce_scatter", sum(counts))
-        at, held = joined(parts)
-        y, post = target(out, False, "reduce_scatter")
+        # In Gloo's place, the program may overwrite the inputs before the call ends.
+        is_async = self._collecting or getattr(opts, "asyncOp", True)
+        copies = bool(is_async and self._behavior.independent_messages)
+        send, recv, held, post = self._exchanged(parts, outs, of, "reduce_scatter", copies)
         function, blocks = self._by_blocks("hk_reduce_scatter", counts, of)
-        call = (at, y.data_ptr(), *blocks, code, op)
-        return self._go(opts, function, call, outs, (held, y, blocks), post, inputs=parts)
+        call = (send, recv, *blocks, code, op)
+        return self._go(opts, function, call, outs, (held, blocks), post, inputs=parts)
+
+    def _exchanged(self, ins: LT, outs: LT, parts: int, what: str, copies: bool = False) -> Memory:
+        """For a call that reads a list. With ``copies`` it does so at once, unless it is adjacent."""
+        if not copies and (direct := scattered(ins, outs, self._rank, parts, what)):
+            return direct
+        send, held = joined(ins)
+        recv, room, post = spread(outs, what)
+        return send, recv, (held, room), post
+
+    def _into_list(self, t: Tensor, into: LT, parts: int, what: str) -> Memory:
+        if direct := scattered([t], into, self._rank, parts, what):
+            return direct
+        at, held, post = spread(into, what, (t, into[self._rank]))
+        lengths = [o.nbytes for o in into]
+        x = without_overlap(source(t), at, sum(lengths), at + sum(lengths[: self._rank]))
+        return x.data_ptr(), at, (x, held), post
 
     @guarded("reduce_scatter_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
         """out becomes chunk ``rank`` of the reduction of in_, both taken as flat."""
+        return self._reduce_scatter_single(out, in_, opts)
+
+    def _reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any) -> HocketWork:
         call, keep, post = self._reduce_scattered(out, in_, opts)
         return self._go(opts, self._hold.hk_reduce_scatter, call, [out], keep, post, inputs=[in_])
 
@@ -446,28 +503,29 @@ class Collectives:
     @guarded("reduce_scatter_tensor", outputs=Form.LIST, inputs=Form.LIST)
     def reduce_scatter_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
-        return self._pairs(
-            "hk_reduce_scatter", lambda o, i: self._reduce_scattered(o, i, opts), outs, ins, opts
-        )
+        what = "reduce_scatter_tensor"
+        self._check_pairs(outs, ins, "reduce_scatter")
+        if len(ins) == 1:
+            return self._reduce_scatter_single(outs[0], ins[0], opts)
+        for out, in_ in zip(outs, ins):
+            alike([out, in_], what)
+            self._whole(in_, out, what, "input", "output")
+        targets, last = without_aliases(outs, ins, what)
 
-    def _pairs(
-        self,
-        name: str,
-        prepare: Callable[[Tensor, Tensor], Prepared],
-        outs: LT,
-        ins: LT,
-        opts: Any,
-        chunks: int = 1,
-    ) -> HocketWork:
-        what = name.removeprefix("hk_")
+        def prepare(indices: list[int]) -> Prepared:
+            if len(indices) == 1:
+                return self._reduce_scattered(targets[indices[0]], ins[indices[0]], opts)
+            code, of, op = self._reduction(opts, ins[indices[0]], what, 1)
+            recv, held, post = spread([targets[i] for i in indices], what)
+            x = interleaved_source([ins[i] for i in indices], self._size)
+            return (x.data_ptr(), recv, x.numel() // self._size * of, code, op), (x, held), post
+
+        plan = self._plan(ins, what, sums=True)
+        return self._coalesced("hk_reduce_scatter", plan, prepare, outs, ins, opts, last)
+
+    def _check_pairs(self, outs: LT, ins: LT, what: str) -> None:
         if len(outs) != len(ins):
             raise Invalid(f"rank {self._rank}: {what}: {len(outs)} outputs for {len(ins)} inputs")
-        targets, last = without_aliases(outs, ins, what, chunks)
-        issued = list(map(prepare, targets, ins))
-        if len(issued) == 1:
-            call, keep, post = issued[0]
-            return self._go(opts, getattr(self._hold, name), call, outs, keep, post, inputs=ins)
-        return self._coalesced(name, issued, outs, ins, opts, last)
 
     # ---- Movement
 
@@ -503,7 +561,7 @@ class Collectives:
         check(t, "broadcast")
         writable(t, "broadcast")
         code, parts = self._type(t)
-        x, post = (source(t), None) if root == self._rank else target(t, False, "broadcast")
+        x, post = in_place(t, root == self._rank, root != self._rank, "broadcast")
         at = x.data_ptr()
         return self._go(
             opts, self._hold.hk_broadcast, (at, at, x.numel() * parts, code, root), [t], x, post
@@ -517,19 +575,16 @@ class Collectives:
         alike([t, *into], "all_gather")
         counts = [o.numel() for o in into]
         code, parts = movable(t) if any(counts) else self._type(t)
-        at, held, post = spread(into, "all_gather", (t, into[self._rank]))
-        size, before = t.element_size(), sum(counts[: self._rank])
-        x = without_overlap(source(t), at, sum(counts) * size, at + before * size)
+        send, recv, held, post = self._into_list(t, into, parts, "all_gather")
         function, blocks = self._by_blocks("hk_all_gather", counts, parts)
-        call = (x.data_ptr(), at, *blocks, code)
-        return self._go(opts, function, call, into, (x, held, blocks), post, inputs=ins)
+        call = (send, recv, *blocks, code)
+        return self._go(opts, function, call, into, (held, blocks), post, inputs=ins)
 
     @guarded("all_gather_coalesced", output_lists=Form.LISTS, input_list=Form.LIST)
     def allgather_coalesced(self, outs: LLT, ins: LT, opts: Any = None) -> HocketWork:
         """outs[r][i] becomes rank r's ins[i]."""
         flat = [of_rank[i] for of_rank in outs for i in range(len(ins))]
         targets, last = without_aliases(flat, ins, "all_gather_coalesced")
-        issued: list[Prepared] = []
         for i, t in enumerate(ins):
             into = targets[i :: len(ins)]
             self._parts(into, "all_gather_coalesced")
@@ -539,11 +594,23 @@ class Collectives:
                     f"rank {self._rank}: all_gather_coalesced: "
                     f"outputs of another size than input {i}"
                 )
-            code, parts = self._type(t)
-            at, held, post = spread(into, "all_gather_coalesced")
-            x = without_overlap(source(t), at, self._size * t.nbytes, at + self._rank * t.nbytes)
-            issued.append(((x.data_ptr(), at, t.numel() * parts, code), (x, held), post))
-        w = self._coalesced("hk_all_gather", issued, flat, ins, opts, last)
+
+        def prepare(indices: list[int]) -> Prepared:
+            own = [ins[i] for i in indices]
+            into = [targets[r * len(ins) + i] for r in range(self._size) for i in indices]
+            code, parts = self._type(own[0])
+            if len(own) == 1:
+                send, recv, held, post = self._into_list(
+                    own[0], into, parts, "all_gather_coalesced"
+                )
+            else:
+                recv, room, post = spread(into, "all_gather_coalesced")
+                send, x = joined(own, is_staged=True)
+                held = x, room
+            return (send, recv, sum(map(Tensor.numel, own)) * parts, code), held, post
+
+        plan = self._plan(ins, "all_gather_coalesced", self._size)
+        w = self._coalesced("hk_all_gather", plan, prepare, flat, ins, opts, last)
         return self._by_rank(w, 0, len(ins))
 
     def _by_rank(self, w: HocketWork, chunks: int, row_length: int) -> HocketWork:
@@ -574,7 +641,28 @@ class Collectives:
     def all_gather_single_coalesced(self, outs: LT, ins: LT, opts: Any = None) -> HocketWork:
         """Pairwise."""
         chunks = self._size if all(t.dim() and t.size(0) % self._size == 0 for t in outs) else 1
-        w = self._pairs("hk_all_gather", self._gathered, outs, ins, opts, chunks)
+        what = "all_gather_into_tensor"
+        self._check_pairs(outs, ins, "all_gather")
+        for out, in_ in zip(outs, ins):
+            alike([out, in_], what)
+            self._whole(out, in_, what, "output", "input")
+        targets, last = without_aliases(outs, ins, what, chunks)
+
+        def prepare(indices: list[int]) -> Prepared:
+            if len(indices) == 1:
+                return self._gathered(targets[indices[0]], ins[indices[0]])
+            code, parts = movable(ins[indices[0]])
+            y, post = interleaved_target([targets[i] for i in indices], self._size, what)
+            send, held = joined([ins[i] for i in indices])
+            return (send, y.data_ptr(), y.numel() // self._size * parts, code), (held, y), post
+
+        if len(ins) == 1:
+            call, keep, post = prepare([0])
+            w = self._go(opts, self._hold.hk_all_gather, call, outs, keep, post, inputs=ins)
+        else:
+            w = self._coalesced(
+                "hk_all_gather", self._plan(outs, what), prepare, outs, ins, opts, last
+            )
         return self._by_rank(w, self._size, len(outs))
 
     @guarded("gather", output_tensors=Form.ONE_LIST, input_tensors=Form.LIST_OF_ONE)
@@ -584,14 +672,16 @@ class Collectives:
         """
         t, root = ins[0], getattr(opts, "rootRank", 0)
         code, parts = self._own_count_type([t, *(outs[0] if root == self._rank else ())], "gather")
-        x, at, held, post, into, counts = source(t), 0, None, None, [], None
+        into, counts = [], None
         if root == self._rank:
             into = outs[0]
             self._own_size(t, into, "gather", "input", "output")
-            at, held, post = spread(into, "gather", (t, into[self._rank]))
+            send, recv, held, post = self._into_list(t, into, parts, "gather")
             counts = sizes([o.numel() for o in into], parts)
-        call = (x.data_ptr(), t.numel() * parts, at, counts, None, code, root)
-        keep = x, held, counts
+        else:
+            held = source(t)
+            send, recv, post = held.data_ptr(), 0, None
+        call, keep = (send, t.numel() * parts, recv, counts, None, code, root), (held, counts)
         return self._go(opts, self._hold.hk_gather_v, call, into, keep, post, inputs=ins)
 
     @guarded("scatter", output_tensors=Form.LIST_OF_ONE, input_tensors=Form.ONE_LIST)
@@ -599,16 +689,18 @@ class Collectives:
         """outs[0] becomes the root's ins[0][this rank]; ins is empty elsewhere. Sizes may differ
         between ranks.
         """
-        out, root, at, held, counts = outs[0], getattr(opts, "rootRank", 0), 0, None, None
+        out, root, counts = outs[0], getattr(opts, "rootRank", 0), None
         blocks = ins[0] if root == self._rank else []
         code, parts = self._own_count_type([out, *blocks], "scatter")
         if root == self._rank:
             self._own_size(out, ins[0], "scatter", "output", "input")
-            at, held = joined(ins[0])
+            send, recv, held, post = self._exchanged(blocks, outs, parts, "scatter")
             counts = sizes([i.numel() for i in ins[0]], parts)
-        y, post = target(out, False, "scatter")
-        call = (at, counts, None, y.data_ptr(), y.numel() * parts, code, root)
-        keep, inputs = (held, y, counts), [t for of_root in ins for t in of_root]
+        else:
+            held, post = target(out, False, "scatter")
+            send, recv = 0, held.data_ptr()
+        call = (send, counts, None, recv, out.numel() * parts, code, root)
+        keep, inputs = (held, counts), [t for of_root in ins for t in of_root]
         return self._go(opts, self._hold.hk_scatter_v, call, outs, keep, post, inputs=inputs)
 
     @guarded("all_to_all_single", output=Form.TENSOR, input=Form.TENSOR)
@@ -664,12 +756,11 @@ class Collectives:
         self._parts(outs, "all_to_all")
         self._parts(ins, "all_to_all")
         code, parts = self._own_count_type([*outs, *ins], "all_to_all")
-        from_, held = joined(ins)
-        to, room, post = spread(outs, "all_to_all")
+        from_, to, held, post = self._exchanged(ins, outs, parts, "all_to_all")
         sent = sizes([t.numel() for t in ins], parts)
         got = sizes([t.numel() for t in outs], parts)
         call = (from_, sent, None, to, got, None, code)
-        keep = held, room, sent, got
+        keep = held, sent, got
         return self._go(opts, self._hold.hk_all_to_all_v, call, outs, keep, post, inputs=ins)
 
     @guarded("barrier")
@@ -776,18 +867,23 @@ class Collectives:
             self._track(batch.request, local.result, is_collective)
             local.requests.append(batch.request)
             _accesses.current.call = outer
+        self._begin_batch()
+
+    def _begin_batch(self) -> None:
+        local = self._local
         local.collected, local.batch = [], _accesses.Call(self._handle, ())
+        local.index = _accesses.Index()
 
     def _collect_no_more(self) -> None:
-        self._local.collected = self._local.block = self._local.batch = None
+        self._local.collected = self._local.block = self._local.batch = self._local.index = None
         self._collecting -= 1
 
     def start_coalescing(self, device: Any = None) -> None:
         """Operations of this thread are collected from here on."""
         if self._collected() is None:
             self._collecting += 1
-        self._local.collected, self._local.block = [], coalescing_block()
-        self._local.batch = _accesses.Call(self._handle, ())
+        self._local.block = coalescing_block()
+        self._begin_batch()
         self._local.requests, self._local.result = [], []
 
     def end_coalescing(self, device: Any = None) -> HocketWork:

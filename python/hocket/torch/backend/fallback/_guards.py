@@ -134,7 +134,12 @@ def _argument(rank: int, what: str, name: str, form: Form, value: Any) -> Any:
     if not items and form in (Form.SINGLE, Form.SINGLE_OR_LIST, Form.LIST_OF_ONE):
         raise Invalid(f"rank {rank}: {what}: '{name}' is empty: pass {form.value}")
     inner = Form.LIST if form is Form.ONE_LIST or form is Form.LISTS else Form.TENSOR
-    return [_argument(rank, what, name, inner, item) for item in items]
+    return [
+        item
+        if inner is Form.TENSOR and type(item) in _PLAIN_TYPES and _has_memory(item)
+        else _argument(rank, what, name, inner, item)
+        for item in items
+    ]
 
 
 def _unwrapped(rank: int, what: str, name: str, t: Tensor) -> Tensor:

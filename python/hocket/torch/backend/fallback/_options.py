@@ -5,14 +5,19 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import struct
+import zlib
 from collections.abc import Sequence
 from typing import Any
 
 import torch
 
-from ...._library import Options
+from ...._library import ORIGIN_SHIFT, Options
+from ._layouts import TOOL_OPTIONS, Layout, ToolOptions
 from ._predecessors import Gate
 
+Plan = tuple[list[list[int]], int]  # the tensors of each collective, and a tag for their sizes
+_MAX_PACKED_LOCAL_BYTES, _MAX_PACKED_REMOTE_BYTES = 16 << 10, 4 << 20
 _AS_BYTES = ["bool", *sorted(name for name in vars(torch) if name.startswith("float8_"))]
 _TYPE_TAGS = {getattr(torch, name): i << 9 for i, name in enumerate(_AS_BYTES, 1)}
 
@@ -20,10 +25,11 @@ _TYPE_TAGS = {getattr(torch, name): i << 9 for i, name in enumerate(_AS_BYTES, 1
 class OptionsAddress(int):
     """The address of an hk_options that lives as long as this number does."""
 
-    options: Options
+    options: ToolOptions
+    layout: Layout | None = None  # what they point to
 
     def __new__(cls, timeout_us: int = 0, tag: int = 0, **fields: Any) -> OptionsAddress:
-        options = Options(ctypes.sizeof(Options), timeout_us, tag=tag, **fields)
+        options = ToolOptions(ctypes.sizeof(Options), timeout_us, tag=tag, **fields)
         address = super().__new__(cls, ctypes.addressof(options))
         address.options = options
         return address
@@ -32,17 +38,37 @@ class OptionsAddress(int):
 shared_options = functools.lru_cache(4096)(OptionsAddress)  # never to be modified
 
 
-def amended(options: int | None, tag: int, gate: Gate | None = None) -> int | None:
-    """Returns the address of hk_options that are like these, with that tag and gate added."""
-    if not tag and not gate:
+def amended(
+    options: int | None, tag: int, gate: Gate | None = None, layout: Layout | None = None
+) -> int | None:
+    """Returns the address of hk_options that are like these, with tag, gate and layout added."""
+    if not tag and not gate and not layout:
         return options
     copy = OptionsAddress()
-    if options:
-        ctypes.memmove(copy, options, ctypes.sizeof(Options))
-    copy.options.tag |= tag
+    if isinstance(options, OptionsAddress):
+        ctypes.memmove(copy, options, ctypes.sizeof(ToolOptions))
+        copy.layout = options.layout
+    if layout:
+        copy.layout = layout
+        copy.options.size, copy.options.priority = ctypes.sizeof(ToolOptions), TOOL_OPTIONS
+        for name, value in zip(Layout._fields, layout):
+            if value is not None:
+                setattr(copy.options, name, ctypes.addressof(value))
+    copy.options.tag ^= tag
     if gate:
         gate.add_to(copy.options)
     return copy
+
+
+def plan_packing(wholes: Sequence[torch.Tensor], copies: int, spans_hosts: bool) -> Plan:
+    """See Operation::plan_packing."""
+    most = (_MAX_PACKED_REMOTE_BYTES if spans_hosts else _MAX_PACKED_LOCAL_BYTES) // copies
+    lengths = tuple(t.nbytes for t in wholes)
+    calls: dict[object, list[int]] = {}
+    for i, t in enumerate(wholes):
+        calls.setdefault(t.dtype if 0 < lengths[i] <= most else i, []).append(i)
+    digest = zlib.crc32(struct.pack(f"<{len(lengths)}Q", *lengths))
+    return list(calls.values()), digest % (1 << ORIGIN_SHIFT) if len(calls) < len(wholes) else 0
 
 
 def tag_of_types(tensors: Sequence[torch.Tensor], ignores_empty: bool) -> int:

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Tensors as the library sees them: element types, reductions, contiguous memory.
 
-A dense tensor goes as it is. One that is not contiguous is copied before, and results are copied
-back after: the ``post`` of an operation.
+Memory that the library can describe is used in place. Other tensors are copied before, and results
+are copied back after: the ``post`` of an operation.
 """
 
 from __future__ import annotations
@@ -18,10 +18,12 @@ from torch import Tensor
 from ...._library import library
 from ...._tables import BOOLEAN_OPS, CODES, Op
 from ..._errors import BY_STATUS, Invalid, Unsupported
-from ._accesses import current, find_aliases, report
+from ._accesses import are_separate, current, find_aliases, report
 from ._guards import USE_NATIVE
+from ._layouts import Layout, permutation, staging
 
 Post = Callable[[], None]
+_MIN_SCATTERED_BLOCK_BYTES = 4 << 10  # as in buffers.cpp
 
 
 def _torchs(name: str) -> str:
@@ -119,19 +121,36 @@ def _premul_sum(factor: str) -> _PremulSum:
     return _PremulSum(slot.value)
 
 
+def _holds_values(t: Tensor) -> bool:
+    return not (t.data_ptr() % t.element_size() or t.is_conj() or t.is_neg())
+
+
 def _in_order(t: Tensor) -> bool:
-    is_aligned = not t.data_ptr() % t.element_size()
-    return t.is_contiguous() and is_aligned and not t.is_conj() and not t.is_neg()
+    return t.is_contiguous() and _holds_values(t)
+
+
+def _staging_like(t: Tensor) -> Tensor:
+    return staging(t.numel(), t.dtype).view(t.shape)
+
+
+def _copy_in(copy: Callable[[], Any]) -> None:
+    if current.call.is_gated:
+        current.call.copies.append(copy)
+    else:
+        copy()
+
+
+def _copy_all(targets: Sequence[Tensor], sources: Sequence[Tensor]) -> None:
+    with torch.inference_mode():
+        if targets:
+            torch._foreach_copy_(targets, sources)
 
 
 def _copy(t: Tensor) -> Tensor:
     """Returns a contiguous copy. In a gated call it gets its values later."""
     report([t], is_write=False, is_staged=True)
-    fresh = torch.empty_like(t := t.detach(), memory_format=torch.contiguous_format)
-    if current.call.is_gated:
-        current.call.copies.append(lambda: fresh.copy_(t))
-    else:
-        fresh.copy_(t)
+    fresh = _staging_like(t)
+    _copy_in(functools.partial(_copy_all, [fresh], [t.detach()]))
     return fresh
 
 
@@ -160,7 +179,7 @@ def without_aliases(
         t = outputs[i]
         writable(t, what)
         report([t], is_write=True, is_staged=True)
-        targets[i] = _copy(t) if inputs is outputs else torch.empty(t.shape, dtype=t.dtype)
+        targets[i] = _copy(t) if inputs is outputs else _staging_like(t)
         pairs.append((t, targets[i]))
 
     def back() -> None:
@@ -190,12 +209,16 @@ def target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post | None]:
 
     Raises Invalid.
     """
-    is_staged = not _in_order(t)
-    report([t], is_write=True, is_staged=is_staged)
-    if not is_staged:
-        return t, None
+    if not _in_order(t):
+        return _staged_target(t, filled, what)
+    report([t], is_write=True, is_staged=False)
+    return t, None
+
+
+def _staged_target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post]:
+    report([t], is_write=True, is_staged=True)
     writable(t, what)
-    fresh = _copy(t) if filled else torch.empty(t.shape, dtype=t.dtype)
+    fresh = _copy(t) if filled else _staging_like(t)
 
     def back() -> None:
         with torch.no_grad():
@@ -204,12 +227,23 @@ def target(t: Tensor, filled: bool, what: str) -> tuple[Tensor, Post | None]:
     return fresh, back
 
 
+def in_place(t: Tensor, reads: bool, writes: bool, what: str) -> tuple[Tensor, Post | None]:
+    """Like source() or target(), for an all_reduce, reduce or broadcast. See Buffers::permuted."""
+    if not t.is_contiguous() and _holds_values(t):
+        current.call.layout = permutation(t.element_size(), t.shape, t.stride())
+        if current.call.layout:
+            t = t.detach().as_strided((t.numel(),), (1,))
+            if writes and current.call.follows_message([t]):
+                return _staged_target(t, reads, what)
+    return target(t, reads, what) if writes else (source(t), None)
+
+
 def with_rest(t: Tensor, staged: Tensor, received: ctypes.c_size_t, post: Post) -> Post:
     """Makes the post of target() leave the bytes of ``t`` from ``received`` on as they are then."""
 
     def back() -> None:
         if (n := received.value) < staged.nbytes:
-            present = torch.empty_like(staged).copy_(t.detach())
+            present = _staging_like(staged).copy_(t.detach())
             ctypes.memmove(staged.data_ptr() + n, present.data_ptr() + n, staged.nbytes - n)
         post()
 
@@ -249,24 +283,30 @@ def _filled(tensors: Sequence[Tensor]) -> Sequence[Tensor]:
     return tuple(t for t in tensors if t.numel()) or tuple(tensors)
 
 
-def joined(tensors: Sequence[Tensor]) -> tuple[int, Any]:
+def _split(flat: Tensor, tensors: Sequence[Tensor]) -> Sequence[Tensor]:
+    """Returns consecutive parts of ``flat`` in the shapes of the tensors."""
+    parts = flat.split_with_sizes([t.numel() for t in tensors])
+    return [part if t.dim() == 1 else part.view(t.shape) for part, t in zip(parts, tensors)]
+
+
+def _stable(tensors: Sequence[Tensor]) -> Sequence[Tensor]:
+    """Returns inputs for _copy_in(), which an assignment to ``tensor.data`` does not change."""
+    return [t.detach() for t in tensors] if current.call.is_gated else tensors
+
+
+def _staging_for(tensors: Sequence[Tensor]) -> Tensor:
+    return staging(sum(map(Tensor.numel, tensors)), tensors[0].dtype)
+
+
+def joined(tensors: Sequence[Tensor], is_staged: bool = False) -> tuple[int, Any]:
     """Address of the elements of all, one after another, to be read; and what keeps them."""
     tensors = _filled(tensors)
-    is_staged = not _adjacent(tensors)
+    is_staged = is_staged or not _adjacent(tensors)
     report(tensors, is_write=False, is_staged=is_staged)
     if not is_staged:
         return tensors[0].data_ptr(), tensors
-    views = [t.detach() for t in tensors]
-    flat = views[0].new_empty(sum(t.numel() for t in views))
-
-    def pack() -> None:
-        for t, part in zip(views, flat.split([t.numel() for t in views])):
-            part.view(t.shape).copy_(t)
-
-    if current.call.is_gated:
-        current.call.copies.append(pack)
-    else:
-        pack()
+    flat = _staging_for(tensors)
+    _copy_in(functools.partial(_copy_all, _split(flat, tensors), _stable(tensors)))
     return flat.data_ptr(), flat
 
 
@@ -282,20 +322,99 @@ def spread(
     is_in_place = own and own[0] is own[1] and sum(t is own[0] for t in tensors) == 1
     unchanged = own[0] if own and is_in_place else None
     is_staged = not _adjacent(tensors)
-    report([t for t in tensors if t is not unchanged], is_write=True, is_staged=is_staged)
+    written = [t for t in tensors if t is not unchanged]
+    report(written, is_write=True, is_staged=is_staged)
     if not is_staged:
         return tensors[0].data_ptr(), tensors, None
     for t in tensors:
         writable(t, what)
-    flat = torch.empty(sum(t.numel() for t in tensors), dtype=tensors[0].dtype)
+    flat = _staging_for(tensors)
+    parts = [part for part, t in zip(_split(flat, tensors), tensors) if t is not unchanged]
+    return flat.data_ptr(), (flat, tensors), functools.partial(_copy_all, written, parts)
 
-    def back() -> None:
-        with torch.no_grad():
-            for t, part in zip(tensors, flat.split([t.numel() for t in tensors])):
-                if t is not unchanged:
-                    t.detach().copy_(part.view(t.shape))
 
-    return flat.data_ptr(), (flat, tensors), back
+def packed(tensors: Sequence[Tensor], what: str) -> tuple[Tensor, Post]:
+    """Like target(), with the elements of several tensors that are not empty."""
+    for t in tensors:
+        writable(t, what)
+    report(tensors, is_write=True, is_staged=True)
+    if current.call.predecessors:  # else the reads follow nothing either
+        report(tensors, is_write=False, is_staged=True)
+    parts = _split(flat := _staging_for(tensors), tensors)
+    _copy_in(functools.partial(_copy_all, parts, _stable(tensors)))
+    return flat, functools.partial(_copy_all, tensors, parts)
+
+
+def _columns(wholes: Sequence[Tensor], blocks: int) -> tuple[Tensor, Sequence[Tensor]]:
+    flat = _staging_for(wholes)
+    return flat, flat.view(blocks, -1).split_with_sizes([t.numel() // blocks for t in wholes], 1)
+
+
+def interleaved_source(wholes: Sequence[Tensor], blocks: int) -> Tensor:
+    """See Buffers::interleaved_input."""
+    report(wholes, is_write=False, is_staged=True)
+    (flat, columns), wholes = _columns(wholes, blocks), _stable(wholes)
+    _copy_in(lambda: _copy_all(columns, [t.reshape(blocks, -1) for t in wholes]))
+    return flat
+
+
+def interleaved_target(wholes: Sequence[Tensor], blocks: int, what: str) -> tuple[Tensor, Post]:
+    """See Buffers::interleaved_output."""
+    for t in wholes:
+        writable(t, what)
+    report(wholes, is_write=True, is_staged=True)
+    flat, columns = _columns(wholes, blocks)
+    return flat, lambda: _copy_all(wholes, [c.reshape(t.shape) for c, t in zip(columns, wholes)])
+
+
+def _can_scatter(blocks: Sequence[Tensor]) -> bool:
+    return (
+        len(blocks) > 1
+        and sum(t.nbytes for t in blocks) >= len(blocks) * _MIN_SCATTERED_BLOCK_BYTES
+        and all(map(_in_order, filled := _filled(blocks)))
+        and not _adjacent(filled)
+    )
+
+
+def _displacements(blocks: Sequence[Tensor], parts: int) -> tuple[int, Any]:
+    lowest = min(t.data_ptr() for t in blocks if t.numel())
+    offsets = [(t.data_ptr() - lowest) // t.element_size() if t.numel() else 0 for t in blocks]
+    return lowest, sizes(offsets, parts)
+
+
+def scattered(
+    inputs: Sequence[Tensor], outputs: Sequence[Tensor], rank: int, parts: int, what: str
+) -> tuple[int, int, Any, Post | None] | None:
+    """Returns both addresses, what keeps them, and the post. See Transfer::scattered."""
+    scatters_inputs, scatters_outputs = _can_scatter(inputs), _can_scatter(outputs)
+    if not scatters_inputs and not scatters_outputs:
+        return None
+    i, o = (rank if len(side) > 1 else 0 for side in (inputs, outputs))
+    is_in_place = (
+        len(inputs) != len(outputs)
+        and inputs[i].data_ptr() == outputs[o].data_ptr()
+        and _in_order(inputs[i])
+        and _in_order(outputs[o])
+    )
+    if not are_separate(outputs, [*inputs[:i], *inputs[i + 1 :]] if is_in_place else inputs):
+        return None
+    written = [*outputs[:o], *outputs[o + 1 :]] if is_in_place else outputs
+    send_displacements = recv_displacements = post = None
+    kept: list[Any] = [tuple(inputs), tuple(outputs)]
+    if not scatters_outputs:
+        recv, kept[1], post = spread(outputs, what)
+    elif current.call.follows_message(outputs):
+        return None
+    else:
+        report(written, is_write=True, is_staged=False)
+        recv, recv_displacements = _displacements(outputs, parts)
+    if scatters_inputs:
+        report(inputs, is_write=False, is_staged=False)
+        send, send_displacements = _displacements(inputs, parts)
+    else:
+        send, kept[0] = joined(inputs)
+    current.call.layout = Layout(send_displacements, recv_displacements)
+    return send, recv, kept, post
 
 
 def sizes(counts: Sequence[int], parts: int) -> Any:
