@@ -80,7 +80,7 @@ def create(o: Any, pg_options: Any = None, behavior: Behavior = HOCKET) -> Any:
     if isinstance(backend, Group):
         backend._pg_options = pg_options
     if is_native and "pg" in found:
-        _lifetime.sweep_after(found["pg"])
+        _lifetime.retain_during(backend, found["pg"])
     return backend
 
 

@@ -157,6 +157,7 @@ class Lifetime:
 _open: set[Lifetime] = set()
 # Native backends. C++ calls their methods, so they must live as long as it refers to them.
 _retained: set[Any] = set()
+_in_live_groups: set[Any] = set()  # likewise, but sweep() need not look at them
 _sweep_lock = _threads.Lock()
 _sweeper_pid = 0  # of the process in which that thread runs
 
@@ -203,10 +204,23 @@ def sweep_after(group: object) -> None:
     weakref.finalize(group, sweep).atexit = False  # type: ignore[misc]
 
 
+def retain_during(backend: Any, group: object) -> None:
+    """Like sweep_after(), for the group that will refer to a new backend as long as it lives."""
+
+    def let_go(reference: weakref.ref[Any]) -> None:
+        _retained.add(reference())
+        _in_live_groups.discard(reference())
+        sweep()
+
+    _in_live_groups.add(backend)
+    _retained.discard(backend)
+    weakref.finalize(group, let_go, weakref.ref(backend)).atexit = False  # type: ignore[misc]
+
+
 def _start_sweeping() -> None:
     """C++ drops its references without notice, so a thread looks while some group is released."""
     global _sweeper_pid
-    if _sweeper_pid == os.getpid() or not _retained:
+    if _sweeper_pid == os.getpid() or not (_retained or _in_live_groups):
         return
     _sweeper_pid = os.getpid()
     try:
