@@ -111,7 +111,7 @@ class MemoryAccesses {
         };
         if (!defers_reads)
             all_.erase(std::remove_if(all_.begin(), all_.end(), has_ended), all_.end());
-        std::ranges::sort(all_, {}, &MemoryAccess::begin_);
+        if (all_.size() > 1) std::ranges::sort(all_, {}, &MemoryAccess::begin_);
         for (const MemoryAccess &access : all_) {
             longest_ = std::max(longest_, access.end_ - access.begin_);
             has_staged_ |= access.is_staged();

@@ -218,7 +218,9 @@ void bind_work(py::module_ &module)
 {
     // torch's own bindings of these methods are deprecated, or cannot return an exception.
     py::class_<Work, c10d::Work, WorkPtr>(module, "Work")
-        .def("wait", wait_for, py::arg("timeout") = py::none())
+        .def(
+            "wait", [](Work &work) { return work.wait(kNoTimeout); }, WithoutGil())
+        .def("wait", wait_for, py::arg("timeout"))
         .def("synchronize", &Work::synchronize, WithoutGil())
         .def("is_success", [](Work &work) { return work.isCompleted() && work.isSuccess(); })
         .def("exception", exception_of)

@@ -212,7 +212,7 @@ bool Work::advance(int64_t wait_us)
 bool Work::wait_until(Stopwatch &stopwatch, double seconds)
 {
     for (bool is_long = false;; is_long = true) {
-        const double left = seconds - stopwatch.seconds();
+        const double left = seconds < forever || is_long ? seconds - stopwatch.seconds() : forever;
         if (left <= 0) return test();
         const bool is_sliced = !is_long || left < forever || is_main_thread();
         const double slice = is_sliced ? std::min(left, slice_seconds) : day_seconds;
@@ -226,6 +226,7 @@ bool Work::wait_until(Stopwatch &stopwatch, double seconds)
 // Sets the timeout of a send or receive, and of those that this Work follows.
 void Work::set_timeout(uint64_t timeout_us)
 {
+    if (!has_predecessors_ && !is_point_to_point()) return;
     std::vector<WorkPtr> found;
     std::set<const Work *> seen;
     for (size_t i = 0; i <= found.size(); i++) {

@@ -28,7 +28,10 @@ void check_signals();
 class Work final : public c10d::Work {
   public:
     Work(std::shared_ptr<Communicator>, c10d::OpType, std::vector<at::Tensor> outputs);
-    ~Work() override { hk_event_destroy(gate_); }
+    ~Work() override
+    {
+        if (gate_) hk_event_destroy(gate_);
+    }
 
     // The issuing thread fills these in before start().
     Buffers buffers;
