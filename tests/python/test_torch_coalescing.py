@@ -9,7 +9,7 @@ import pytest
 torch = pytest.importorskip("torch")
 
 import torch.distributed as dist  # noqa: E402
-from contract import CPU, ON_GLOO, both_backends, run, run_on_backend, start  # noqa: E402
+from contract import CPU, ON_GLOO, both_backends, run_on_backend, start  # noqa: E402
 from ranks import say, stop, wait_until  # noqa: E402
 
 import hocket  # noqa: E402
@@ -39,9 +39,9 @@ def collectives(group):
     return stats.operations
 
 
-def packed(rank, ranks, place, name, hosts):
+def packed(rank, ranks, place, backend, name, hosts):
     os.environ["HOCKET_HOST_KEY"] = str(rank % hosts)
-    group, every = start(rank, ranks, place, name), [tensors_of(r) for r in range(ranks)]
+    group, every = start(rank, ranks, place, name, backend), [tensors_of(r) for r in range(ranks)]
     sums = [sum(column) for column in zip(*every)]
 
     def check(call, outputs, expected):
@@ -66,13 +66,14 @@ def packed(rank, ranks, place, name, hosts):
     stop()
 
 
+@both_backends
 @pytest.mark.parametrize("name, hosts", [("hocket", 1), ("gloo", 2)])
-def test_one_collective_per_type(tmp_path, name, hosts):
-    run(3, tmp_path, packed, name, hosts)
+def test_one_collective_per_type(tmp_path, backend, name, hosts):
+    run_on_backend(3, tmp_path, packed, backend, name, hosts)
 
 
-def ordered(rank, ranks, place, name):
-    group, flat = start(rank, ranks, place, name), torch.ones(12)
+def ordered(rank, ranks, place, backend, name):
+    group, flat = start(rank, ranks, place, name, backend), torch.ones(12)
     a, b, other = flat.split(4)
     if rank:  # so that the calls of rank 0 are pending
         wait_until(place + ".issued")
@@ -88,8 +89,9 @@ def ordered(rank, ranks, place, name):
 
 
 @both_names
-def test_calls_on_the_same_memory_keep_their_order(tmp_path, name):
-    run(2, tmp_path, ordered, name)
+@both_backends
+def test_calls_on_the_same_memory_keep_their_order(tmp_path, backend, name):
+    run_on_backend(2, tmp_path, ordered, backend, name)
 
 
 def aliased(rank, n):
@@ -187,12 +189,13 @@ def test_tensors_that_share_memory(tmp_path, backend, name):
     run_on_backend(2, tmp_path, shared_memory, backend, name)
 
 
-def swapped(rank, ranks, place, name):
-    group, tensors = start(rank, ranks, place, name), [torch.ones(3), torch.ones(5)]
+def swapped(rank, ranks, place, backend, name):
+    group, tensors = start(rank, ranks, place, name, backend), [torch.ones(3), torch.ones(5)]
     with pytest.raises(hocket.Mismatch, match="pass the same sizes on all ranks"):
         group.allreduce_coalesced(tensors[::-1] if rank else tensors).wait()
 
 
 @both_names
-def test_different_sizes_with_the_same_total_are_a_mismatch(tmp_path, name):
-    run(2, tmp_path, swapped, name)
+@both_backends
+def test_different_sizes_with_the_same_total_are_a_mismatch(tmp_path, backend, name):
+    run_on_backend(2, tmp_path, swapped, backend, name)

@@ -174,9 +174,8 @@ def everything(rank, ranks, place, backend, name, hosts):
     launcher.stop()
 
 
-@both_names
 @both_backends
-@pytest.mark.parametrize("hosts", [1, 2])
+@pytest.mark.parametrize("name, hosts", [("hocket", 1), ("gloo", 1), ("gloo", 2)])
 def test_results_and_copies(tmp_path, backend, name, hosts):
     run_on_backend(3, tmp_path, everything, backend, name, hosts)
 

@@ -162,7 +162,7 @@ class Call:
     def report(self, tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
         """See Operation::order."""
         earlier = [index for index in self._earlier if (index if is_staged else index.staged)]
-        if is_staged and not is_write and not earlier:
+        if is_staged and not (is_write or earlier or self.is_gated):
             return
         envelope = self.envelope
         for extent in map(extent_of, tensors):

@@ -142,7 +142,10 @@ def _copy_in(copy: Callable[[], Any]) -> None:
 
 def _copy_all(targets: Sequence[Tensor], sources: Sequence[Tensor]) -> None:
     with torch.inference_mode():
-        if targets:
+        if any(map(Tensor.is_neg, targets)) or any(map(Tensor.is_conj, targets)):
+            for t, values in zip(targets, sources):  # _foreach_copy_ refuses these
+                t.copy_(values)
+        elif targets:
             torch._foreach_copy_(targets, sources)
 
 
