@@ -1,115 +1,122 @@
-/* SPDX-License-Identifier: Apache-2.0
- * Copies planes of two dimensions. A transposition goes in tiles, so that each cache line is loaded
- * once. */
+/* SPDX-License-Identifier: Apache-2.0 */
 #include "base/strided.h"
 
-#include <string.h>
+#include <stdlib.h>
 
-enum { TILE = 32 };
+#define TILE 32
+#define WIDE_TILE 256
+#define CONFLICT_BYTES 512 /* lines at multiples of this stride share few sets of the cache */
 
-typedef struct copy_dim {
-    size_t size, to, from; /* the strides are in bytes */
-} copy_dim;
-
-typedef struct copy_shape {
-    size_t item_bytes, dims;
-    copy_dim dim[HK_TOOL_MAX_DIMS]; /* the innermost first */
-} copy_shape;
-
-/* Returns the shape of packing, with as few dimensions and as long items as possible. */
-static copy_shape shape_of(const hk_tool_strides *s)
+void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
+                      const ptrdiff_t *shape, const ptrdiff_t *strides)
 {
-    copy_shape c = {.item_bytes = s->item_bytes};
-    size_t packed = s->item_bytes;
-    for (size_t d = s->dims; d--; packed *= s->sizes[d]) {
-        const size_t size = s->sizes[d], stride = s->strides[d] * s->item_bytes;
-        if (size == 1) continue;
-        if (!c.dims && stride == c.item_bytes)
-            c.item_bytes *= size;
-        else if (c.dims && stride == c.dim[c.dims - 1].from * c.dim[c.dims - 1].size)
-            c.dim[c.dims - 1].size *= size;
+    s->data = data;
+    s->run_bytes = item_bytes;
+    s->naxes = 0;
+    s->axes[0] = s->axes[1] = (hki_axis){.length = 1};
+    ptrdiff_t dense_stride = (ptrdiff_t)item_bytes;
+    for (int i = ndim - 1; i >= 0; dense_stride *= shape[i--]) {
+        if (shape[i] == 1) continue;
+        hki_axis *inner = &s->axes[s->naxes ? s->naxes - 1 : 0];
+        if (!s->naxes && (!strides || strides[i] == dense_stride))
+            s->run_bytes *= (size_t)shape[i];
+        else if (s->naxes && strides[i] == inner->stride * inner->length)
+            inner->length *= shape[i];
         else
-            c.dim[c.dims++] = (copy_dim){size, packed, stride};
+            s->axes[s->naxes++] = (hki_axis){shape[i], strides[i], dense_stride};
     }
-    return c;
+    for (int i = 2; i < s->naxes; i++) {
+        const hki_axis second = s->axes[1];
+        if (labs(s->axes[i].stride) >= labs(second.stride)) continue;
+        s->axes[1] = s->axes[i];
+        s->axes[i] = second;
+    }
 }
 
-static HKI_INLINED void copy_items(uint8_t *to, const uint8_t *from, copy_dim outer, copy_dim inner,
-                                   size_t item_bytes)
+static void init_as(hki_strided *s, const void *data, const hk_tool_strides *given)
 {
-    const size_t tile = outer.from < inner.from ? TILE : inner.size;
-    for (size_t first_row = 0; first_row < outer.size; first_row += TILE) {
-        const size_t end_row = hki_min(first_row + TILE, outer.size);
-        for (size_t first = 0; first < inner.size; first += tile) {
-            const size_t n = hki_min(tile, inner.size - first);
-            for (size_t row = first_row; row < end_row; row++) {
-                uint8_t *t = to + row * outer.to + first * inner.to;
-                const uint8_t *f = from + row * outer.from + first * inner.from;
+    ptrdiff_t shape[HK_TOOL_MAX_DIMS], strides[HK_TOOL_MAX_DIMS];
+    for (size_t i = 0; i < given->dims; i++) {
+        shape[i] = (ptrdiff_t)given->sizes[i];
+        strides[i] = (ptrdiff_t)(given->strides[i] * given->item_bytes);
+    }
+    hki_strided_init(s, (void *)(uintptr_t)data, given->item_bytes, (int)given->dims, shape,
+                     strides);
+}
+
+static HKI_INLINED void copy_runs(uint8_t *to, ptrdiff_t to_stride, const uint8_t *from,
+                                  ptrdiff_t from_stride, ptrdiff_t n, size_t bytes)
+{
 #pragma GCC unroll 4
-                for (size_t i = 0; i < n; i++)
-                    memcpy(t + i * inner.to, f + i * inner.from, item_bytes);
-            }
-        }
-    }
+    for (ptrdiff_t i = 0; i < n; i++)
+        memcpy(to + i * to_stride, from + i * from_stride, bytes);
 }
 
-static void copy_dims(uint8_t *to, const uint8_t *from, const copy_shape *c, size_t dims)
+static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t *dense,
+                                   bool to_dense, size_t bytes)
 {
-    if (dims > 2) {
-        const copy_dim *d = &c->dim[dims - 1];
-        for (size_t i = 0; i < d->size; i++)
-            copy_dims(to + i * d->to, from + i * d->from, c, dims - 1);
+    const hki_axis x = s->axes[0], y = s->axes[1];
+    const bool transposes = y.length > 1 && labs(y.stride) < labs(x.stride);
+    const ptrdiff_t width = !transposes ? x.length : x.stride % CONFLICT_BYTES ? WIDE_TILE : TILE;
+    for (ptrdiff_t top = 0; top < y.length; top += TILE)
+        for (ptrdiff_t left = 0; left < x.length; left += width)
+            for (ptrdiff_t row = top; row < top + TILE && row < y.length; row++) {
+                uint8_t *a = data + row * y.stride + left * x.stride;
+                uint8_t *b = dense + row * y.dense_stride + left * x.dense_stride;
+                const ptrdiff_t n = x.length - left < width ? x.length - left : width;
+                if (to_dense)
+                    copy_runs(b, x.dense_stride, a, x.stride, n, bytes);
+                else
+                    copy_runs(a, x.stride, b, x.dense_stride, n, bytes);
+            }
+}
+
+static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *dense, bool to_dense)
+{
+    if (naxes > 2) {
+        const hki_axis a = s->axes[naxes - 1];
+        for (ptrdiff_t i = 0; i < a.length; i++)
+            copy_axes(s, naxes - 1, data + i * a.stride, dense + i * a.dense_stride, to_dense);
         return;
     }
-    switch (c->item_bytes) {
+    switch (s->run_bytes) {
     case 1:
-        return copy_items(to, from, c->dim[1], c->dim[0], 1);
+        return copy_plane(s, data, dense, to_dense, 1);
     case 2:
-        return copy_items(to, from, c->dim[1], c->dim[0], 2);
+        return copy_plane(s, data, dense, to_dense, 2);
     case 4:
-        return copy_items(to, from, c->dim[1], c->dim[0], 4);
+        return copy_plane(s, data, dense, to_dense, 4);
     case 8:
-        return copy_items(to, from, c->dim[1], c->dim[0], 8);
+        return copy_plane(s, data, dense, to_dense, 8);
+    case 16:
+        return copy_plane(s, data, dense, to_dense, 16);
     default:
-        return copy_items(to, from, c->dim[1], c->dim[0], c->item_bytes);
+        return copy_plane(s, data, dense, to_dense, s->run_bytes);
     }
 }
 
-static void swap(copy_dim *a, copy_dim *b)
+void hki_strided_copy(const hki_strided *s, void *dense, bool to_dense)
 {
-    const copy_dim first = *a;
-    *a = *b;
-    *b = first;
+    copy_axes(s, s->naxes, s->data, dense, to_dense);
 }
 
-/* The plane has the target's shortest stride, and the source's among the others. */
-static void copy(void *to, const void *from, copy_shape *c)
+void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *strides)
 {
-    for (size_t d = 1; d < c->dims; d++)
-        if (c->dim[d].to < c->dim[0].to) swap(&c->dim[0], &c->dim[d]);
-    for (size_t d = 2; d < c->dims; d++)
-        if (c->dim[d].from < c->dim[1].from) swap(&c->dim[1], &c->dim[d]);
-    while (c->dims < 2)
-        c->dim[c->dims++] = (copy_dim){1, SIZE_MAX, SIZE_MAX};
-    copy_dims(to, from, c, c->dims);
+    hki_strided s;
+    init_as(&s, data, strides);
+    hki_strided_copy(&s, dense, true);
 }
 
-void hki_strided_pack(void *packed, const void *strided, const hk_tool_strides *s)
+void hki_strided_unpack(void *data, const void *dense, const hk_tool_strides *strides)
 {
-    copy_shape c = shape_of(s);
-    copy(packed, strided, &c);
+    hki_strided s;
+    init_as(&s, data, strides);
+    hki_strided_copy(&s, (void *)(uintptr_t)dense, false);
 }
 
-void hki_strided_unpack(void *strided, const void *packed, const hk_tool_strides *s)
+uint64_t hki_strided_hash(const hk_tool_strides *strides)
 {
-    copy_shape c = shape_of(s);
-    for (copy_dim *d = c.dim; d < c.dim + c.dims; d++)
-        *d = (copy_dim){d->size, d->from, d->to};
-    copy(strided, packed, &c);
-}
-
-uint64_t hki_strided_hash(const hk_tool_strides *s)
-{
-    const copy_shape c = shape_of(s);
-    return hki_hash_bytes(c.item_bytes, c.dim, c.dims * sizeof *c.dim);
+    hki_strided s;
+    init_as(&s, NULL, strides);
+    return hki_hash_bytes(s.run_bytes, s.axes, (size_t)s.naxes * sizeof *s.axes);
 }

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Copies between a strided array and a buffer that has its items in order. */
+ * Copies between an array of any strides and contiguous memory in C order. */
 #ifndef HKI_STRIDED_H
 #define HKI_STRIDED_H
 
@@ -7,9 +7,29 @@
 
 #include <hocket/unstable/layouts.h>
 
-void hki_strided_pack(void *packed, const void *strided, const hk_tool_strides *);
-void hki_strided_unpack(void *strided, const void *packed, const hk_tool_strides *);
-/* Returns a hash that is equal for arrays whose bytes are in the same order. */
+#define HKI_MAX_AXES 64 /* as in NumPy and the buffer protocol */
+
+typedef struct hki_axis {
+    ptrdiff_t length, stride, dense_stride; /* strides are in bytes */
+} hki_axis;
+
+/* The two innermost axes come first. They are copied in tiles, so a transpose stays in cache. */
+typedef struct hki_strided {
+    uint8_t *data;
+    size_t run_bytes; /* contiguous on both sides */
+    int naxes;
+    hki_axis axes[HKI_MAX_AXES];
+} hki_strided;
+
+/* NULL strides are those of C order. */
+void hki_strided_init(hki_strided *, void *data, size_t item_bytes, int ndim,
+                      const ptrdiff_t *shape, const ptrdiff_t *strides);
+void hki_strided_copy(const hki_strided *, void *dense, bool to_dense);
+
+/* The same for the arrays of unstable/layouts.h. */
+void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *);
+void hki_strided_unpack(void *data, const void *dense, const hk_tool_strides *);
+/* Arrays with the same hash have their bytes in the same order. */
 uint64_t hki_strided_hash(const hk_tool_strides *);
 
 #endif

@@ -4,7 +4,7 @@
 #define HKI_BINDING_ARRAY_H
 
 #include "inspect/python/binding/runtime.h"
-#include "inspect/python/binding/strided.h"
+#include "base/strided.h"
 
 /* An element type, as _arrays.element packs it. */
 typedef union hki_py_element {
