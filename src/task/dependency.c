@@ -8,7 +8,7 @@
 bool hki_dependency_overlaps(const hk_request *t, unsigned buf, const void *memory, size_t bytes)
 {
     for (uint32_t i = 0; i < hki_task_ranges(t, buf); i++) {
-        const hki_range range = hki_task_range(t, buf, i);
+        const hki_memory_range range = hki_task_range(t, buf, i);
         if (hki_ranges_overlap(range.at, range.bytes, memory, bytes)) return true;
     }
     return false;
@@ -21,7 +21,7 @@ static size_t span_bytes(const hk_request *t, unsigned buf)
     const uintptr_t base = (uintptr_t)(buf == HKI_IN ? t->in : t->out);
     size_t bytes = 0;
     for (uint32_t i = 0; i < hki_task_ranges(t, buf); i++) {
-        const hki_range range = hki_task_range(t, buf, i);
+        const hki_memory_range range = hki_task_range(t, buf, i);
         if (range.bytes) bytes = hki_max(bytes, (uintptr_t)range.at - base + range.bytes);
     }
     return bytes;
@@ -50,7 +50,7 @@ static bool scattered_writes_to(const hk_request *t, const void *at, size_t byte
     const hki_call *c = &t->entry->plan.call;
     const bool keeps_own = c->in_place && hki_ops[c->op].out.is == HKI_BLOCKS;
     for (uint32_t i = 0; i < hki_task_ranges(t, HKI_OUT); i++) {
-        const hki_range out = hki_task_range(t, HKI_OUT, i);
+        const hki_memory_range out = hki_task_range(t, HKI_OUT, i);
         if (!(keeps_own && i == c->rank) && hki_ranges_overlap(out.at, out.bytes, at, bytes))
             return true;
     }
@@ -82,7 +82,7 @@ static bool receive_in_order(const hk_request *a, const hk_request *b)
 static HKI_INLINED bool writes_to_buffer(const hk_request *a, const hk_request *b, unsigned buf)
 {
     for (uint32_t i = 0; i < hki_task_ranges(b, buf); i++) {
-        const hki_range range = hki_task_range(b, buf, i);
+        const hki_memory_range range = hki_task_range(b, buf, i);
         if (writes_to(a, range.at, range.bytes)) return true;
     }
     return false;

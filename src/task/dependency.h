@@ -5,6 +5,7 @@
 #ifndef HKI_DEPENDENCY_H
 #define HKI_DEPENDENCY_H
 
+#include "task/permuted.h"
 #include "task/tree.h"
 
 struct hki_tasks;
@@ -15,6 +16,7 @@ typedef struct hki_dependencies {
     hk_request *last_indexed; /* the unfinished tasks up to this one are in the trees */
     hki_tree_node *reads, *writes;
     hki_tree_node *sends, *receives; /* the same for independent tasks */
+    hki_undecided undecided;
 } hki_dependencies;
 
 static inline bool hki_ranges_overlap(const uint8_t *a, size_t an, const uint8_t *b, size_t bn)

@@ -86,7 +86,7 @@ bool hki_input_copy_resolve(hk_request *t, size_t written_bytes)
     if (!written_bytes) return !t->is_independent || hki_input_copy_if_written(t);
     finder *find = t->is_independent ? find_reader : hki_dependency_find_send;
     for (uint32_t i = 0; i < hki_task_ranges(t, HKI_OUT); i++) {
-        const hki_range out = hki_task_range(t, HKI_OUT, i);
+        const hki_memory_range out = hki_task_range(t, HKI_OUT, i);
         if (!succeeds(t->tasks, release(t->tasks, find, out.at, out.bytes))) return false;
     }
     return true;

@@ -31,7 +31,7 @@ bool hki_permuted_attach(hk_request *t, const hk_tool_strides *strides, bool has
 static void show_oldest(hki_tasks *tasks)
 {
     hki_bulletin *own = tasks->routes->bulletin;
-    const hk_request *t = tasks->undecided.first;
+    const hk_request *t = tasks->dependencies.undecided.first;
     if (t) {
         atomic_store(&own->permuted_seq, HKI_PERMUTED_CHANGING);
         atomic_store(&own->permuted_hash, hki_strided_hash(&t->permuted->strides));
@@ -41,7 +41,7 @@ static void show_oldest(hki_tasks *tasks)
 
 void hki_permuted_submit(hk_request *t)
 {
-    hki_undecided *list = &t->tasks->undecided;
+    hki_undecided *list = &t->tasks->dependencies.undecided;
     t->permuted->is_undecided = !t->permuted->needs_copy && may_compare(t);
     t->permuted->needs_copy = !t->permuted->is_undecided;
     if (t->permuted->needs_copy) return;
@@ -70,7 +70,7 @@ static order_answer ask(const hki_routes *routes, uint32_t peer, uint64_t seq)
 static bool decide_oldest(hki_tasks *tasks)
 {
     const hki_routes *routes = tasks->routes;
-    const hk_request *t = tasks->undecided.first;
+    const hk_request *t = tasks->dependencies.undecided.first;
     hki_permuted *p = t->permuted;
     for (; p->peer < routes->shape.ranks && !p->needs_copy; p->peer++) {
         if (p->peer == routes->shape.rank) continue;
@@ -80,7 +80,7 @@ static bool decide_oldest(hki_tasks *tasks)
     }
     if (!p->needs_copy) atomic_store(&routes->bulletin->agreed_seq, t->seq);
     p->is_undecided = p->is_waiting = false;
-    tasks->undecided.first = p->next;
+    tasks->dependencies.undecided.first = p->next;
     show_oldest(tasks);
     tasks->engine->progress++;
     return true;
@@ -93,7 +93,7 @@ bool hki_permuted_prepare(hk_request *t)
     while (p->is_undecided) {
         if (tasks->health != HKI_WORKING) return false;
         if (decide_oldest(tasks)) continue;
-        tasks->undecided.first->permuted->is_waiting = tasks->engine->polls = true;
+        tasks->dependencies.undecided.first->permuted->is_waiting = tasks->engine->polls = true;
         return false;
     }
     if (!p->needs_copy || p->copy || (p->copy = hki_pool_alloc(bytes_of(t)))) return true;
@@ -126,7 +126,7 @@ void hki_permuted_detach(hk_request *t, hk_status status)
 {
     hki_permuted *p = t->permuted;
     const bool is_source = t->signature->op == HKI_BROADCAST && t->in_bytes;
-    if (p->is_undecided) unlist(&t->tasks->undecided, t);
+    if (p->is_undecided) unlist(&t->tasks->dependencies.undecided, t);
     if (!status && p->is_packed && t->out_bytes && !is_source)
         hki_strided_unpack(t->out, p->copy, &p->strides);
     hki_pool_free(p->copy);

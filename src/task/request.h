@@ -85,10 +85,10 @@ struct hk_request {
 };
 _Static_assert(sizeof(hk_request) <= 11 * HKI_LINE, "programs keep many thousands in flight");
 
-typedef struct hki_range {
+typedef struct hki_memory_range {
     const uint8_t *at;
     size_t bytes;
-} hki_range;
+} hki_memory_range;
 
 /* Returns the number of ranges of memory that a task's HKI_IN or HKI_OUT consists of. */
 static inline uint32_t hki_task_ranges(const hk_request *t, unsigned buf)
@@ -98,14 +98,14 @@ static inline uint32_t hki_task_ranges(const hk_request *t, unsigned buf)
 
 /* Returns one of them. A scattered call has one for each block, and in_bytes and out_bytes are
  * their sums. */
-static inline hki_range hki_task_range(const hk_request *t, unsigned buf, uint32_t i)
+static inline hki_memory_range hki_task_range(const hk_request *t, unsigned buf, uint32_t i)
 {
     const uint8_t *base = buf == HKI_IN ? t->in : t->out;
     const size_t bytes = buf == HKI_IN ? t->in_bytes : t->out_bytes;
-    if (HKI_LIKELY(!t->is_scattered) || !bytes) return (hki_range){base, bytes};
+    if (HKI_LIKELY(!t->is_scattered) || !bytes) return (hki_memory_range){base, bytes};
     const hki_blocks *blocks = &t->entry->plan.blocks[buf];
     const size_t elem_bytes = t->entry->program.elem_bytes;
-    return (hki_range){base + blocks->off[i] * elem_bytes, blocks->len[i] * elem_bytes};
+    return (hki_memory_range){base + blocks->off[i] * elem_bytes, blocks->len[i] * elem_bytes};
 }
 
 /* Returns what a collective runs on its present channel. */

@@ -253,7 +253,7 @@ static __attribute__((cold)) void shield_output(const hk_request *t)
         t->tasks->staging->abandoned = true;
     else if (t->kind != HKI_TASK_GROUP)
         for (uint32_t i = 0; i < hki_task_ranges(t, HKI_OUT); i++) {
-            const hki_range out = hki_task_range(t, HKI_OUT, i);
+            const hki_memory_range out = hki_task_range(t, HKI_OUT, i);
             hki_segment_detach(segment, (void *)(uintptr_t)out.at, out.bytes);
         }
 }

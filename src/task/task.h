@@ -12,7 +12,6 @@
 #include "task/channel.h"
 #include "task/dependency.h"
 #include "task/parallel.h"
-#include "task/permuted.h"
 #include "task/request.h"
 #include "task/site_hint.h"
 #include "task/ways.h"
@@ -104,7 +103,6 @@ struct hki_tasks {
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
     hki_parallel parallel;
     hki_overtaking overtaking;
-    hki_undecided undecided;
     uint64_t paused_seq;  /* collectives from this one on do not start; 0: none */
     bool is_unobserved;   /* the link probe's: no flight record or profiler sees its calls */
     uint64_t in_transit;  /* tasks that have yet to move to the bulk channel */
