@@ -43,6 +43,7 @@ from ._tensors import (
     Post,
     alike,
     check,
+    from_list,
     in_place,
     interleaved_source,
     interleaved_target,
@@ -50,12 +51,12 @@ from ._tensors import (
     movable,
     packed,
     reduction,
-    scattered,
     sizes,
     source,
     spread,
     storages,
     target,
+    to_list,
     with_rest,
     without_aliases,
     without_overlap,
@@ -74,7 +75,6 @@ from ._work import (
 LT = list[Tensor]
 LLT = list[list[Tensor]]
 Prepared = tuple[tuple[Any, ...], Any, "Post | None"]  # a call, what it keeps alive, what follows
-Memory = tuple[int, int, Any, "Post | None"]  # send, recv, what keeps them alive, what follows
 _AllreduceOptions = _c10d.AllreduceOptions
 _SUM, _HK_SUM = _c10d.ReduceOp.SUM, OPS[SUM]
 _TAGS = (
@@ -408,7 +408,7 @@ class Collectives:
             else nullcontext()
         ):
             is_collective = all(call[0] not in self._point_to_point for call in calls)
-            request = self._submit_group(calls, storages((keep, result)), after, is_collective)
+            request = self._submit_group(calls, storages(keep), after, is_collective)
             if not getattr(opts, "asyncOp", True) and collected is None:
                 request.wait()
             else:
@@ -460,26 +460,10 @@ class Collectives:
         # In Gloo's place, the program may overwrite the inputs before the call ends.
         is_async = self._collecting or getattr(opts, "asyncOp", True)
         copies = bool(is_async and self._behavior.independent_messages)
-        send, recv, held, post = self._exchanged(parts, outs, of, "reduce_scatter", copies)
+        send, recv, held, post = from_list(parts, outs, self._rank, of, "reduce_scatter", copies)
         function, blocks = self._by_blocks("hk_reduce_scatter", counts, of)
         call = (send, recv, *blocks, code, op)
         return self._go(opts, function, call, outs, (held, blocks), post, inputs=parts)
-
-    def _exchanged(self, ins: LT, outs: LT, parts: int, what: str, copies: bool = False) -> Memory:
-        """For a call that reads a list. With ``copies`` it does so at once, unless it is adjacent."""
-        if not copies and (direct := scattered(ins, outs, self._rank, parts, what)):
-            return direct
-        send, held = joined(ins)
-        recv, room, post = spread(outs, what)
-        return send, recv, (held, room), post
-
-    def _into_list(self, t: Tensor, into: LT, parts: int, what: str) -> Memory:
-        if direct := scattered([t], into, self._rank, parts, what):
-            return direct
-        at, held, post = spread(into, what, (t, into[self._rank]))
-        lengths = [o.nbytes for o in into]
-        x = without_overlap(source(t), at, sum(lengths), at + sum(lengths[: self._rank]))
-        return x.data_ptr(), at, (x, held), post
 
     @guarded("reduce_scatter_tensor", output=Form.TENSOR, input=Form.TENSOR)
     def reduce_scatter_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> HocketWork:
@@ -575,7 +559,7 @@ class Collectives:
         alike([t, *into], "all_gather")
         counts = [o.numel() for o in into]
         code, parts = movable(t) if any(counts) else self._type(t)
-        send, recv, held, post = self._into_list(t, into, parts, "all_gather")
+        send, recv, held, post = to_list(t, into, self._rank, parts, "all_gather")
         function, blocks = self._by_blocks("hk_all_gather", counts, parts)
         call = (send, recv, *blocks, code)
         return self._go(opts, function, call, into, (held, blocks), post, inputs=ins)
@@ -600,8 +584,8 @@ class Collectives:
             into = [targets[r * len(ins) + i] for r in range(self._size) for i in indices]
             code, parts = self._type(own[0])
             if len(own) == 1:
-                send, recv, held, post = self._into_list(
-                    own[0], into, parts, "all_gather_coalesced"
+                send, recv, held, post = to_list(
+                    own[0], into, self._rank, parts, "all_gather_coalesced"
                 )
             else:
                 recv, room, post = spread(into, "all_gather_coalesced")
@@ -676,7 +660,7 @@ class Collectives:
         if root == self._rank:
             into = outs[0]
             self._own_size(t, into, "gather", "input", "output")
-            send, recv, held, post = self._into_list(t, into, parts, "gather")
+            send, recv, held, post = to_list(t, into, self._rank, parts, "gather")
             counts = sizes([o.numel() for o in into], parts)
         else:
             held = source(t)
@@ -694,7 +678,7 @@ class Collectives:
         code, parts = self._own_count_type([out, *blocks], "scatter")
         if root == self._rank:
             self._own_size(out, ins[0], "scatter", "output", "input")
-            send, recv, held, post = self._exchanged(blocks, outs, parts, "scatter")
+            send, recv, held, post = from_list(blocks, outs, self._rank, parts, "scatter")
             counts = sizes([i.numel() for i in ins[0]], parts)
         else:
             held, post = target(out, False, "scatter")
@@ -756,7 +740,7 @@ class Collectives:
         self._parts(outs, "all_to_all")
         self._parts(ins, "all_to_all")
         code, parts = self._own_count_type([*outs, *ins], "all_to_all")
-        from_, to, held, post = self._exchanged(ins, outs, parts, "all_to_all")
+        from_, to, held, post = from_list(ins, outs, self._rank, parts, "all_to_all")
         sent = sizes([t.numel() for t in ins], parts)
         got = sizes([t.numel() for t in outs], parts)
         call = (from_, sent, None, to, got, None, code)

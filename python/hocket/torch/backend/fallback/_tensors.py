@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+import itertools
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -23,6 +24,7 @@ from ._guards import USE_NATIVE
 from ._layouts import Layout, permutation, staging
 
 Post = Callable[[], None]
+Transfer = tuple[int, int, Any, "Post | None"]  # send, recv, what keeps them alive, what follows
 _MIN_SCATTERED_BLOCK_BYTES = 4 << 10  # as in buffers.cpp
 
 
@@ -288,8 +290,8 @@ def _filled(tensors: Sequence[Tensor]) -> Sequence[Tensor]:
 
 def _split(flat: Tensor, tensors: Sequence[Tensor]) -> Sequence[Tensor]:
     """Returns consecutive parts of ``flat`` in the shapes of the tensors."""
-    parts = flat.split_with_sizes([t.numel() for t in tensors])
-    return [part if t.dim() == 1 else part.view(t.shape) for part, t in zip(parts, tensors)]
+    parts = flat.split_with_sizes(list(map(Tensor.numel, tensors)))
+    return [part if t.ndim == 1 else part.view(t.shape) for part, t in zip(parts, tensors)]
 
 
 def _stable(tensors: Sequence[Tensor]) -> Sequence[Tensor]:
@@ -338,7 +340,7 @@ def spread(
 
 def packed(tensors: Sequence[Tensor], what: str) -> tuple[Tensor, Post]:
     """Like target(), with the elements of several tensors that are not empty."""
-    for t in tensors:
+    for t in itertools.filterfalse(Tensor.is_contiguous, tensors):
         writable(t, what)
     report(tensors, is_write=True, is_staged=True)
     if current.call.predecessors:  # else the reads follow nothing either
@@ -385,10 +387,10 @@ def _displacements(blocks: Sequence[Tensor], parts: int) -> tuple[int, Any]:
     return lowest, sizes(offsets, parts)
 
 
-def scattered(
+def _scattered(
     inputs: Sequence[Tensor], outputs: Sequence[Tensor], rank: int, parts: int, what: str
-) -> tuple[int, int, Any, Post | None] | None:
-    """Returns both addresses, what keeps them, and the post. See Transfer::scattered."""
+) -> Transfer | None:
+    """See Transfer::scattered."""
     scatters_inputs, scatters_outputs = _can_scatter(inputs), _can_scatter(outputs)
     if not scatters_inputs and not scatters_outputs:
         return None
@@ -418,6 +420,31 @@ def scattered(
         send, kept[0] = joined(inputs)
     current.call.layout = Layout(send_displacements, recv_displacements)
     return send, recv, kept, post
+
+
+def from_list(
+    inputs: Sequence[Tensor],
+    outputs: Sequence[Tensor],
+    rank: int,
+    parts: int,
+    what: str,
+    copies: bool = False,
+) -> Transfer:
+    """With ``copies``, a list that is not adjacent is read at once."""
+    if not copies and (direct := _scattered(inputs, outputs, rank, parts, what)):
+        return direct
+    send, held = joined(inputs)
+    recv, room, post = spread(outputs, what)
+    return send, recv, (held, room), post
+
+
+def to_list(t: Tensor, outputs: Sequence[Tensor], rank: int, parts: int, what: str) -> Transfer:
+    if direct := _scattered([t], outputs, rank, parts, what):
+        return direct
+    recv, held, post = spread(outputs, what, (t, outputs[rank]))
+    lengths = [output.nbytes for output in outputs]
+    x = without_overlap(source(t), recv, sum(lengths), recv + sum(lengths[:rank]))
+    return x.data_ptr(), recv, (x, held), post
 
 
 def sizes(counts: Sequence[int], parts: int) -> Any:
