@@ -28,7 +28,10 @@ void check_signals();
 class Work final : public c10d::Work {
   public:
     Work(std::shared_ptr<Communicator>, c10d::OpType, std::vector<at::Tensor> outputs);
-    ~Work() override { hk_event_destroy(gate_); }
+    ~Work() override
+    {
+        if (gate_) hk_event_destroy(gate_);
+    }
 
     // The issuing thread fills these in before start().
     Buffers buffers;
@@ -42,6 +45,7 @@ class Work final : public c10d::Work {
     int64_t row_length = 0; // if not 0, the value is a list of lists of this length
     size_t bytes = 0;
     uint64_t sequence_number = 0;
+    uint64_t place = 0;     // among the pending operations, from 1; their Communicator sets it
     uint64_t record_id = 0; // in the flight recorder; 0: none
 
     const pthread_t issuer = pthread_self();

@@ -1,9 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Copies between an array of any strides and contiguous memory in C order. Needs no GIL. */
-#ifndef HKI_BINDING_STRIDED_H
-#define HKI_BINDING_STRIDED_H
+ * Copies between an array of any strides and contiguous memory in C order. */
+#ifndef HKI_STRIDED_H
+#define HKI_STRIDED_H
 
 #include "base/base.h"
+
+#include <hocket/unstable/layouts.h>
 
 #define HKI_MAX_AXES 64 /* as in NumPy and the buffer protocol */
 
@@ -23,5 +25,11 @@ typedef struct hki_strided {
 void hki_strided_init(hki_strided *, void *data, size_t item_bytes, int ndim,
                       const ptrdiff_t *shape, const ptrdiff_t *strides);
 void hki_strided_copy(const hki_strided *, void *dense, bool to_dense);
+
+/* The same for the arrays of unstable/layouts.h. */
+void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *);
+void hki_strided_unpack(void *data, const void *dense, const hk_tool_strides *);
+/* Arrays with the same hash have their bytes in the same order. */
+uint64_t hki_strided_hash(const hk_tool_strides *);
 
 #endif

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0 */
-#include "inspect/python/binding/strided.h"
+#include "base/strided.h"
 
 #include <stdlib.h>
 
@@ -17,8 +17,11 @@ void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
     ptrdiff_t dense_stride = (ptrdiff_t)item_bytes;
     for (int i = ndim - 1; i >= 0; dense_stride *= shape[i--]) {
         if (shape[i] == 1) continue;
+        hki_axis *inner = &s->axes[s->naxes ? s->naxes - 1 : 0];
         if (!s->naxes && (!strides || strides[i] == dense_stride))
             s->run_bytes *= (size_t)shape[i];
+        else if (s->naxes && strides[i] == inner->stride * inner->length)
+            inner->length *= shape[i];
         else
             s->axes[s->naxes++] = (hki_axis){shape[i], strides[i], dense_stride};
     }
@@ -28,6 +31,17 @@ void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
         s->axes[1] = s->axes[i];
         s->axes[i] = second;
     }
+}
+
+static void init_as(hki_strided *s, const void *data, const hk_tool_strides *given)
+{
+    ptrdiff_t shape[HK_TOOL_MAX_DIMS], strides[HK_TOOL_MAX_DIMS];
+    for (size_t i = 0; i < given->dims; i++) {
+        shape[i] = (ptrdiff_t)given->sizes[i];
+        strides[i] = (ptrdiff_t)(given->strides[i] * given->item_bytes);
+    }
+    hki_strided_init(s, (void *)(uintptr_t)data, given->item_bytes, (int)given->dims, shape,
+                     strides);
 }
 
 static HKI_INLINED void copy_runs(uint8_t *to, ptrdiff_t to_stride, const uint8_t *from,
@@ -84,4 +98,25 @@ static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *d
 void hki_strided_copy(const hki_strided *s, void *dense, bool to_dense)
 {
     copy_axes(s, s->naxes, s->data, dense, to_dense);
+}
+
+void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *strides)
+{
+    hki_strided s;
+    init_as(&s, data, strides);
+    hki_strided_copy(&s, dense, true);
+}
+
+void hki_strided_unpack(void *data, const void *dense, const hk_tool_strides *strides)
+{
+    hki_strided s;
+    init_as(&s, data, strides);
+    hki_strided_copy(&s, (void *)(uintptr_t)dense, false);
+}
+
+uint64_t hki_strided_hash(const hk_tool_strides *strides)
+{
+    hki_strided s;
+    init_as(&s, NULL, strides);
+    return hki_hash_bytes(s.run_bytes, s.axes, (size_t)s.naxes * sizeof *s.axes);
 }
