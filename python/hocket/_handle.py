@@ -623,7 +623,6 @@ class Request:
         "is_collective",
         "issuer",
         "waiter",
-        "accesses",
         "done",
     )
 
@@ -642,7 +641,6 @@ class Request:
         self.sends = sends
         self.is_collective = False
         self.issuer, self.waiter = _threads.get_ident(), 0  # see _pending.Call
-        self.accesses: Sequence[Any] = ()  # see torch/backend/fallback/_accesses.py
         self._lock = _threads.Lock()
         self._failure: BaseException | None = None
         self._status = [0]  # of the latest call
