@@ -49,9 +49,10 @@ class Work(Protocol[_T]):
 def wait_all(works, timeout=None):
     """Waits for each Work, and returns the list of their results.
 
-    Raises the first failure, or WaitExpired after ``timeout`` seconds.
+    Raises the first failure, or WaitExpired after ``timeout`` seconds. It has then returned none
+    of them, so wait_any still finds each.
     """
-    return _native.wait_all(works, timeout)
+    return binding().wait_all(works, timeout)
 
 
 def wait_any(works, timeout=None):

@@ -43,13 +43,6 @@ def install(cls: type, declared: dict[str, Any]) -> None:
                 setattr(cls, name, call.native)
 
 
-def wait_all(works: Iterable[Any], timeout: float | None) -> list[Any]:
-    if timeout is None:
-        return [work.wait() for work in works]
-    end = _clock.now() + timeout
-    return [work.wait(max(end - _clock.now(), 0.0)) for work in works]
-
-
 # ---- Hooks
 
 form_of = _arrays.form_of
@@ -58,6 +51,14 @@ element_of_format = _arrays.element_of_format
 empty = _arrays.empty
 site = _call_site.site
 is_main_thread = _threads.is_main
+
+
+def wait_all(works: Iterable[Any], timeout: float | None) -> list[Any]:
+    """For a barrier, which also waits for Requests."""
+    if timeout is None:
+        return [work.wait() for work in works]
+    end = _clock.now() + timeout
+    return [work.wait(max(end - _clock.now(), 0.0)) for work in works]
 
 
 def constants() -> tuple[type, type, int]:

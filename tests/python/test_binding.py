@@ -215,6 +215,23 @@ def interrupted_between_steps(rank, _ranks, place):
             comm.all_gather_v(X)
 
 
+def unfinished_wait_all(*_):
+    with hocket.init() as comm:
+        works = [comm.recv(np.zeros(4), 0, tag, async_op=True) for tag in range(2)]
+        comm.send(X, 0)
+        with pytest.raises(hocket.WaitExpired):
+            hocket.wait_all(works, 0.01)
+        assert hocket.wait_any(works, 0) == 0
+        works[0] = comm.barrier(async_op=True)
+        wait_for(works[0].test)
+        comm.abort()
+        with pytest.raises(hocket.Aborted):
+            hocket.wait_all(works)
+        assert hocket.wait_any(works) == 0
+        with pytest.raises(hocket.Invalid, match=r"wait_all: works\[0\] is no Work"):
+            hocket.wait_all([None])
+
+
 def leaks(rank, _ranks, _place):
     x, big, peer = np.ones(4), np.ones(2000), 1 - rank
     view, text = memoryview(bytearray(8)), "x" * 300
@@ -285,6 +302,7 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (destroyed_during_calls, 1),
         (interrupted_waits, 1),
         (interrupted_between_steps, 2),
+        (unfinished_wait_all, 1),
         (leaks, 2),
         (statistics, 2),
     ],

@@ -20,6 +20,7 @@ HK_API void *hk_tool_python_binding(void *hooks)
         {"address", address, HKI_METH_O, NULL},
         {"method", hki_py_method_new, HKI_METH_VARARGS, NULL},
         {"queue", hki_py_queue_new, HKI_METH_VARARGS, NULL},
+        {"wait_all", hki_py_wait_all, HKI_METH_VARARGS, NULL},
         {"wait_any", hki_py_wait_any, HKI_METH_VARARGS, NULL}};
     if (!hki_python()) return NULL;
     hki_py = *hki_python();

@@ -294,21 +294,24 @@ static bool outlast(hki_py_work *w, uint64_t timeout_us)
 static void *outcome(hki_py_work *w, void *seconds)
 {
     if (HKI_UNLIKELY(w->is_pending)) return ASK_HANDLE(w, "expire", "(O)", seconds);
-    w->is_returned = true;
     if (HKI_LIKELY(!w->status)) return hki_py_ref(w->result ? w->result : hki_py.none);
     return w->failure || describe_failure(w) ? ASK_HANDLE(w, "fail", "(O)", w->failure) : NULL;
 }
 
+static bool block_on(hki_py_work *w, uint64_t timeout_us)
+{
+    w->waiter = hki_py.PyThread_get_thread_ident();
+    const bool is_intact = outlast(w, timeout_us);
+    w->waiter = 0;
+    return is_intact;
+}
+
 static void *wait_for(hki_py_work *w, void *seconds)
 {
-    if (w->is_pending) {
-        uint64_t timeout_us;
-        if (!hki_py_microseconds(seconds, &timeout_us)) return NULL;
-        w->waiter = hki_py.PyThread_get_thread_ident();
-        const bool is_intact = outlast(w, timeout_us);
-        w->waiter = 0;
-        if (!is_intact) return NULL;
-    }
+    uint64_t timeout_us;
+    if (w->is_pending && !(hki_py_microseconds(seconds, &timeout_us) && block_on(w, timeout_us)))
+        return NULL;
+    w->is_returned = !w->is_pending;
     return outcome(w, seconds);
 }
 
@@ -399,20 +402,52 @@ static int wait_any_step(void *arg, uint64_t limit_us)
     return find_finished(set);
 }
 
-static void *wait_any(work_set *set, void *seconds)
+/* Reads (works, seconds or None). Release set->tuple after a failure too. */
+static bool read_set(work_set *set, void *arguments, const char *call, void **seconds,
+                     uint64_t *timeout_us)
 {
-    uint64_t timeout_us;
+    void *works;
+    if (!hki_py.PyArg_ParseTuple(arguments, "OO", &works, seconds) ||
+        !(set->tuple = hki_py.PySequence_Tuple(works)))
+        return false;
+    set->n = hki_py.PyTuple_Size(set->tuple);
     for (ptrdiff_t i = 0; i < set->n; i++)
         if (hki_py_type(hki_py_object(work_at(set, i))) != work_type)
             return hki_py.PyErr_Format(
                 hki_py_state.invalid,
-                "wait_any: works[%zd] is no Work: pass results of calls with async_op=True", i);
-    if (!hki_py_microseconds(seconds, &timeout_us)) return NULL;
+                "%s: works[%zd] is no Work: pass results of calls with async_op=True", call, i);
+    return hki_py_microseconds(*seconds, timeout_us);
+}
+
+void *hki_py_wait_all(void *module, void *arguments)
+{
+    HKI_PY_GUARD;
+    work_set set = {0};
+    void *seconds = NULL;
+    uint64_t left_us = FOREVER;
+    void *results = read_set(&set, arguments, "wait_all", &seconds, &left_us) ? hki_py.PyList_New(0)
+                                                                              : NULL;
+    const uint64_t end_us = left_us == FOREVER ? FOREVER : hki_now_us() + left_us;
+    for (ptrdiff_t i = 0; results && i < set.n; i++) {
+        hki_py_work *w = work_at(&set, i);
+        if (end_us != FOREVER) left_us = end_us - hki_min(end_us, hki_now_us());
+        if ((w->is_pending && !block_on(w, left_us)) ||
+            !hki_py_append(results, outcome(w, seconds)))
+            hki_py_clear(&results);
+    }
+    for (ptrdiff_t i = 0; results && i < set.n; i++)
+        work_at(&set, i)->is_returned = true;
+    hki_py.Py_DecRef(set.tuple);
+    return results;
+}
+
+static void *wait_any(work_set *set, void *seconds, uint64_t timeout_us)
+{
     const int state = wait_in_slices(wait_any_step, set, timeout_us);
     if (state < 0) return note_interrupt(), NULL;
     if (!state) return ASK_HANDLE(work_at(set, 0), "expire", "(O)", seconds);
     if (set->found < 0) return hki_py_ref(hki_py.none);
-    void *result = outcome(work_at(set, set->found), seconds);
+    void *result = wait_for(work_at(set, set->found), seconds);
     hki_py.Py_DecRef(result);
     return result ? hki_py.PyLong_FromLongLong(set->found) : NULL;
 }
@@ -420,15 +455,15 @@ static void *wait_any(work_set *set, void *seconds)
 void *hki_py_wait_any(void *module, void *arguments)
 {
     HKI_PY_GUARD;
-    void *works, *seconds;
-    if (!hki_py.PyArg_ParseTuple(arguments, "OO", &works, &seconds)) return NULL;
-    work_set set = {.tuple = hki_py.PySequence_Tuple(works), .found = -1};
-    if (!set.tuple) return NULL;
-    set.n = hki_py.PyTuple_Size(set.tuple);
+    void *seconds;
+    uint64_t timeout_us = FOREVER;
+    work_set set = {.found = -1};
+    if (!read_set(&set, arguments, "wait_any", &seconds, &timeout_us))
+        return hki_py.Py_DecRef(set.tuple), NULL;
     hki_py_work *few[FEW_WORKS];
     const bool is_few = set.n <= FEW_WORKS;
     set.claimed = is_few ? few : hki_alloc_unset((size_t)set.n * sizeof(void *));
-    void *index = set.claimed ? wait_any(&set, seconds) : hki_py.PyErr_NoMemory();
+    void *index = set.claimed ? wait_any(&set, seconds, timeout_us) : hki_py.PyErr_NoMemory();
     if (!is_few) hki_free(set.claimed);
     hki_py.Py_DecRef(set.tuple);
     return index;

@@ -74,7 +74,8 @@ bool hki_py_work_begin(hki_py_work *);
 bool hki_py_work_end(hki_py_work *, hk_status);
 /* Returns the result, or raises the failure. Ctrl-C leaves the work pending. */
 void *hki_py_work_wait(hki_py_work *);
-/* Takes (works, seconds or None). */
+/* Both take (works, seconds or None). */
+void *hki_py_wait_all(void *module, void *arguments);
 void *hki_py_wait_any(void *module, void *arguments);
 
 /* Converts seconds, or None to UINT64_MAX. */
