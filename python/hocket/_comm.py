@@ -13,7 +13,7 @@ from __future__ import annotations
 import atexit
 import weakref
 from collections.abc import Sequence
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import Generic, TypeVar
 
 from . import _native, _recovery, _stats
 from ._handle import EXIT_SECONDS, Handle, note_exit
@@ -24,8 +24,14 @@ ANY_SOURCE = -1
 _T = TypeVar("_T", covariant=True)
 
 
-@runtime_checkable
-class Work(Protocol[_T]):
+class _NativeType(type):
+    """Stands for the library's type of the same name. A Protocol would read the properties."""
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return (type(instance).__module__, type(instance).__name__) == ("hocket", cls.__name__)
+
+
+class Work(Generic[_T], metaclass=_NativeType):
     """A nonblocking operation. Dropping it does not stop it."""
 
     def wait(self, timeout=None):
@@ -39,7 +45,7 @@ class Work(Protocol[_T]):
 
     @property
     def result(self):
-        """What wait() returns, once the operation has succeeded."""
+        """What wait() returns or raises. Raises Invalid while the operation is in flight."""
 
     @property
     def source(self):

@@ -232,6 +232,20 @@ def unfinished_wait_all(*_):
             hocket.wait_all([None])
 
 
+def results(*_):
+    with hocket.init() as comm:
+        good, bad = (comm.recv(np.zeros(4), 0, tag, async_op=True) for tag in range(2))
+        assert isinstance(good, hocket.Work) and not isinstance(X, hocket.Work)
+        with pytest.raises(hocket.Invalid, match=r"rank 0: Work.result: .* call wait\(\)"):
+            _ = good.result
+        comm.send(X, 0)
+        assert good.wait() is good.result
+        comm.abort()
+        wait_for(bad.test)
+        with pytest.raises(hocket.Aborted):
+            _ = bad.result
+
+
 def leaks(rank, _ranks, _place):
     x, big, peer = np.ones(4), np.ones(2000), 1 - rank
     view, text = memoryview(bytearray(8)), "x" * 300
@@ -303,6 +317,7 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (interrupted_waits, 1),
         (interrupted_between_steps, 2),
         (unfinished_wait_all, 1),
+        (results, 1),
         (leaks, 2),
         (statistics, 2),
     ],

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/python/binding/runtime.h"
 
+#define TP_GETSET 73
+
 hki_cpython hki_py;
 hki_py_runtime hki_py_state;
 
@@ -35,12 +37,14 @@ void hki_py_raise(void *type, hki_py_context context, const char *format, ...)
 }
 
 void *hki_py_new_type(const char *name, size_t body_bytes, const hki_py_method *methods,
-                      hki_py_member *members, void (*dealloc)(void *))
+                      hki_py_member *members, const hki_py_property *properties,
+                      void (*dealloc)(void *))
 {
     for (hki_py_member *member = members; member->name; member++)
         member->offset += (ptrdiff_t)hki_py_state.header_bytes;
     const hki_py_slot slots[] = {{HKI_TP_METHODS, methods},
                                  {HKI_TP_MEMBERS, members},
+                                 {TP_GETSET, properties},
                                  {HKI_TP_DEALLOC, dealloc},
                                  {0}};
     const int bytes = (int)(hki_py_state.header_bytes + body_bytes);

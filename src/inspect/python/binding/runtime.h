@@ -111,10 +111,17 @@ typedef struct hki_py_context {
 __attribute__((cold)) void hki_py_raise(void *type, hki_py_context, const char *format, ...);
 #define HKI_PY_INVALID(...) (hki_py_raise(hki_py_state.invalid, __VA_ARGS__), false)
 
+/* PyGetSetDef of the stable ABI. */
+typedef struct hki_py_property {
+    const char *name;
+    void *(*get)(void *self, void *closure);
+    void *set, *doc, *closure;
+} hki_py_property;
+
 /* Returns a new type whose instances have a zeroed body. `members` gives offsets in the body, and
- * is changed. Both tables must stay. `dealloc` ends with hki_py_free. */
+ * is changed. The tables must stay. `dealloc` ends with hki_py_free. */
 void *hki_py_new_type(const char *name, size_t body_bytes, const hki_py_method *methods,
-                      hki_py_member *members, void (*dealloc)(void *));
+                      hki_py_member *members, const hki_py_property *, void (*dealloc)(void *));
 void hki_py_free(void *object);
 
 #endif

@@ -490,6 +490,17 @@ static void *work_test(void *self, void *unused)
     return poll_work(w) ? hki_py.PyBool_FromLong(!w->is_pending) : NULL;
 }
 
+static void *work_result(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    hki_py_work *w = hki_py_body(self);
+    if (!poll_work(w)) return NULL;
+    if (!w->is_pending) return outcome(w, hki_py.none);
+    hki_py_raise(hki_py_state.invalid, (hki_py_context){w->queue->rank, "Work.result"},
+                 "the operation has not finished: call wait()");
+    return NULL;
+}
+
 static void *work_outlast(void *self, void *seconds)
 {
     HKI_PY_GUARD;
@@ -572,23 +583,24 @@ bool hki_py_work_init(void)
                                                  {0}};
     static hki_py_member work_members[] = {
         MEMBER("source", HKI_T_OBJECT, hki_py_work, source_object),
-        MEMBER("result", HKI_T_OBJECT, hki_py_work, result),
         MEMBER("sends", HKI_T_BOOL, hki_py_work, sends),
         MEMBER("is_collective", HKI_T_BOOL, hki_py_work, is_collective),
         MEMBER("issuer", HKI_T_ULONG, hki_py_work, issuer),
         MEMBER("waiter", HKI_T_ULONG, hki_py_work, waiter),
         {0}};
+    static const hki_py_property work_properties[] = {{.name = "result", .get = work_result}, {0}};
     static const hki_py_method queue_methods[] = {
         {"pending", queue_pending, HKI_METH_NOARGS, NULL},
         {"record_call_site", queue_record_call_site, HKI_METH_NOARGS, NULL},
         {"close", queue_close, HKI_METH_NOARGS, NULL},
         {0}};
     static hki_py_member queue_members[] = {MEMBER("spins", HKI_T_BOOL, hki_py_queue, spins), {0}};
+    static const hki_py_property no_properties[] = {{0}};
     if (!work_type)
         work_type = hki_py_new_type("hocket.Work", sizeof(hki_py_work), work_methods, work_members,
-                                    work_dealloc);
+                                    work_properties, work_dealloc);
     if (work_type && !queue_type)
         queue_type = hki_py_new_type("hocket.Queue", sizeof(hki_py_queue), queue_methods,
-                                     queue_members, queue_dealloc);
+                                     queue_members, no_properties, queue_dealloc);
     return queue_type != NULL;
 }
