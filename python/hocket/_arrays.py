@@ -81,6 +81,8 @@ _FORMAT_KINDS = {code: kind for kind, codes in _FORMATS.items() for code in code
 _NUMBERS = {bool: Form.BOOL, int: Form.INT, float: Form.FLOAT, complex: Form.COMPLEX}
 _PROTOCOLS = ("__array_interface__", "__dlpack__", "__cuda_array_interface__")
 
+opaque_names: dict[int, bytes] = {}  # of the elements of kind "V", for errors
+
 _capsule_name = ctypes.pythonapi.PyCapsule_GetName
 _capsule_name.restype, _capsule_name.argtypes = ctypes.c_char_p, [ctypes.py_object]
 _capsule_pointer = ctypes.pythonapi.PyCapsule_GetPointer
@@ -113,7 +115,10 @@ def element(kind: str, size: int, name: str) -> int:
     if code is None:
         code, kind = CODES["u8"], "O" if kind == "O" else "V"
         name_hash = zlib.crc32(name.encode(errors="replace")) % 0xFFFF + 1
-    return code | ord(kind[-1]) << 8 | name_hash << 16 | size << 32
+    packed = code | ord(kind[-1]) << 8 | name_hash << 16 | size << 32
+    if name_hash:
+        opaque_names[packed] = name.encode(errors="replace")
+    return packed
 
 
 def _element_of_typestr(text: str, name: str, has_objects: bool) -> int:
@@ -121,6 +126,8 @@ def _element_of_typestr(text: str, name: str, has_objects: bool) -> int:
     kind = (
         "O" if has_objects else "V" if text[0] == ">" else "bf" if name == "bfloat16" else text[1]
     )
+    if name.startswith("(numpy.record, "):  # equal to the plain structured dtype
+        name = name.partition(" ")[2][:-1]
     return element(kind, size * (4 if text[1] == "U" else 1), name)
 
 
@@ -168,7 +175,8 @@ def _of_interface(what: str, array: Any, face: dict[str, Any], write: bool) -> V
         raise read_only(what, array)
     text, strides = face["typestr"], face.get("strides")
     has_objects = text[1] == "O" or "'|O" in str(face.get("descr"))
-    found = _element_of_typestr(text, str(getattr(array, "dtype", text)), has_objects)
+    dtype = getattr(array, "dtype", face.get("descr", text) if text[1] == "V" else text)
+    found = _element_of_typestr(text, str(dtype), has_objects)
     return View(address, found, tuple(face["shape"]), strides and tuple(strides), owner)
 
 

@@ -49,6 +49,7 @@ form_of = _arrays.form_of
 element_of_dtype = _arrays.element_of_dtype
 element_of_format = _arrays.element_of_format
 empty = _arrays.empty
+opaque_name = _arrays.opaque_names.__getitem__
 site = _call_site.site
 is_main_thread = _threads.is_main
 
@@ -61,8 +62,25 @@ def wait_all(works: Iterable[Any], timeout: float | None) -> list[Any]:
     return [work.wait(max(end - _clock.now(), 0.0)) for work in works]
 
 
-def constants() -> tuple[type, type, int]:
-    return _errors.Invalid, _errors.Unsupported, object.__basicsize__
+def constants() -> tuple[type, type, type, int]:
+    return _errors.Invalid, _errors.Unsupported, _errors.Mismatch, object.__basicsize__
+
+
+def explain(error: _errors.Error, opaque: int) -> _errors.Error:
+    """Puts an error of the C API in Python's terms. ``opaque``: an element of kind "V", or 0."""
+    if opaque and isinstance(error, _errors.Mismatch):
+        return type(error)(
+            f"{str(error).rstrip('.')}. This rank's dtype, {opaque_name(opaque).decode()}, is sent "
+            "as u8 with a checksum: use the same dtype and size on all ranks"
+        )
+    return error
+
+
+def wrong_dtype(rank: int, source: int, sent: bytes, opaque: int) -> _errors.Mismatch:
+    return _errors.Mismatch(
+        f"rank {rank}: recv: rank {source} has sent {sent.decode(errors='replace')}, but the "
+        f"array is {opaque_name(opaque).decode()}: use the same dtype"
+    )
 
 
 def imported(module: str, name: str) -> object:

@@ -3,10 +3,13 @@
 
 import array
 import ast
+import contextlib
 import ctypes
 import gc
 import inspect
+import itertools
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -41,6 +44,7 @@ WRONG_CALLS = {
     "all_gather_v: array has no first axis": lambda c: c.all_gather_v(1.0),
     "all_to_all_v: arrays is no list of 2": lambda c: c.all_to_all_v([X]),
     "all_to_all_v: an entry of arrays: str is no": lambda c: c.all_to_all_v([X, "x"]),
+    r"all_to_all_v: arrays.0. is f64.n., but .* i64": lambda c: c.all_to_all_v([X, X.view("i8")]),
     "scatter_v: arrays: NoneType is no array": lambda c: c.scatter_v(None, c.rank),
     "scatter_object: objects is no list of 2": lambda c: c.scatter_object(None, c.rank),
     "gather_object: root 2 is not a rank": lambda c: c.gather_object(0, 2),
@@ -246,6 +250,60 @@ def results(*_):
             _ = bad.result
 
 
+UNLIKE = [("M8[s]", "M8[ns]"), ("U1", "U2"), ("f4,i4", "i4,f4"), (">f8", ">i8"), ("S8", "u1")]
+
+
+def unlike_dtypes(rank, _ranks, _place):
+    """The arrays have the same size in bytes. Only a receiver is sure to notice."""
+    calls = [
+        lambda c, x: c.all_gather(x),
+        lambda c, x: c.all_to_all(x),
+        lambda c, x: c.broadcast(x, 1),
+        lambda c, x: c.gather(x),
+        lambda c, x: c.scatter(np.concatenate([x, x], dtype=x.dtype), 1, out=x),
+        lambda c, x: c.all_gather_v(x),
+        lambda c, x: c.gather_v(x),
+        lambda c, x: c.scatter_v([x, x], 1, out=x.copy()),
+        lambda c, x: c.all_to_all_v([x, x]),
+        lambda c, x: c.send(x, 0) if rank else c.recv(x),
+        lambda c, x: c.send(x, 0) if rank else hocket.wait_all([c.recv(x, async_op=True)]),
+        lambda c, x: c.sendrecv(x, *[(None, 1), (0, None)][rank]),
+    ]
+    with hocket.init() as world:
+        for pair, call in itertools.product(UNLIKE, calls):
+            x = np.zeros(16, "u1").view(pair[rank])
+            with world.dup() as comm:
+                if rank:
+                    with contextlib.suppress(hocket.Mismatch, hocket.Aborted):
+                        call(comm, x)
+                else:
+                    with pytest.raises(hocket.Mismatch, match="use the same dtype") as error:
+                        call(comm, x)
+                    assert str(x.dtype) in str(error.value) and "rank 1" in str(error.value)
+                world.barrier()
+
+
+def like_dtypes(rank, _ranks, _place):
+    with hocket.init() as comm:
+        x = np.arange(8).view("i4,f4")
+        for a in x, x[::2], x[:0], x.view(np.recarray) if rank else x:
+            assert (comm.sendrecv(a, 1 - rank) == a).all() and (comm.all_gather(a) == a).all()
+        assert comm.sendrecv(memoryview(x), 1 - rank) == x.tobytes()
+        assert comm.all_reduce(np.ones([(2, 3), (3, 2)][rank])).sum() == 12
+
+
+def unlike_rows(rank, _ranks, _place):
+    cases = {
+        ("f64[n, 2, 3]", "f64[n, 3, 2]"): (np.ones((1, 2, 3)), np.ones((1, 3, 2))),
+        ("complex128[n]", "f64[n]"): (np.ones(1, "c16"), np.ones(2)),
+    }
+    with hocket.init() as comm:
+        for (texts, pair), is_list in itertools.product(cases.items(), (False, True)):
+            text = f"passes {texts[rank]}, but rank {1 - rank} passes {texts[1 - rank]}"
+            with pytest.raises(hocket.Mismatch, match=re.escape(text)):
+                comm.all_to_all_v([pair[rank]] * 2) if is_list else comm.all_gather_v(pair[rank])
+
+
 def leaks(rank, _ranks, _place):
     x, big, peer = np.ones(4), np.ones(2000), 1 - rank
     view, text = memoryview(bytearray(8)), "x" * 300
@@ -318,6 +376,9 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (interrupted_between_steps, 2),
         (unfinished_wait_all, 1),
         (results, 1),
+        (unlike_dtypes, 2),
+        (like_dtypes, 2),
+        (unlike_rows, 2),
         (leaks, 2),
         (statistics, 2),
     ],

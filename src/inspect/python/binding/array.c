@@ -178,6 +178,21 @@ bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is
     return false;
 }
 
+bool hki_py_label_of(hki_py_element e, hki_py_label *label)
+{
+    void *opaque = e.kind == 'V' ? HKI_PY_HOOK("opaque_name", "L", e.bits) : NULL;
+    if (e.kind == 'V' && !opaque) return false;
+    const char *name = opaque          ? hki_py.PyBytes_AsString(opaque)
+                       : e.kind == 'b' ? "bool"
+                       : e.kind != 'c' ? hk_dtype_name(e.dtype)
+                       : e.bytes == 8  ? "complex64"
+                                       : "complex128";
+    *label = (hki_py_label){.element = e};
+    memcpy(label->name, name, strnlen(name, sizeof label->name - 1));
+    hki_py_clear(&opaque);
+    return true;
+}
+
 void hki_py_owner_release(hki_py_owner *owner)
 {
     if (owner->buffer.obj) hki_py.PyBuffer_Release(&owner->buffer);

@@ -17,6 +17,14 @@ typedef union hki_py_element {
     };
 } hki_py_element;
 
+/* An element type as other ranks see it. Only `element` is compared. */
+typedef struct hki_py_label {
+    hki_py_element element;
+    char name[32]; /* may be cut off. A peer's may lack the NUL */
+} hki_py_label;
+
+bool hki_py_label_of(hki_py_element, hki_py_label *);
+
 /* In the order of _arrays.Form. */
 typedef enum hki_py_form {
     HKI_PY_OTHER,

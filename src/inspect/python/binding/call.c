@@ -111,7 +111,7 @@ static bool read_op(prepared_call *c, hki_py_array *in)
 
 /* ---- Buffers */
 
-enum { READS = 1, WRITES = 2, COPIES = 4 };
+enum { READS = 1, WRITES = 2, COPIES = 4, LABELED = 8 };
 
 static bool describe(prepared_call *c, int operand, hki_py_parameter p, bool is_written,
                      hki_py_array *a)
@@ -121,14 +121,40 @@ static bool describe(prepared_call *c, int operand, hki_py_parameter p, bool is_
                            c->from->context, hki_py_parameter_names[p]);
 }
 
+/* The library sees elements of kind 'V' as bytes. So a collective has their hash as its tag, which
+ * ranks compare. The tag of a message selects the receive, so a label follows its data instead,
+ * except in the _v methods, which have compared the types. Returns LABELED or 0. */
+static int guard_type(prepared_call *c, int operand, hki_py_element e)
+{
+    if (HKI_LIKELY(e.kind != 'V')) return 0;
+    if (operand == HKI_PY_OUT || !c->work->opaque.bits) c->work->opaque = e;
+    if (c->from->operation >= HKI_PY_SEND)
+        return c->from->tag == HKI_PY_COLLECTIVE_TAG ? 0 : LABELED;
+    c->options.tag = e.hash;
+    c->call.options = &c->options;
+    return 0;
+}
+
+static size_t label_bytes(int access) { return access & LABELED ? sizeof(hki_py_label) : 0; }
+
+static bool place_label(hki_py_work *w, hki_py_element e, int access, void *at)
+{
+    hki_py_label label;
+    if (access & WRITES) return (w->label = at) != NULL;
+    return hki_py_label_of(e, &label) && memcpy(at, &label, sizeof label);
+}
+
 /* Sets *data to the array's memory, or to a staging buffer if the library cannot use that. */
 static bool locate(prepared_call *c, int operand, const hki_py_array *a, int access, void **data)
 {
     const size_t bytes = hki_py_bytes(a);
     c->bytes += bytes;
     *data = a->data;
-    if (HKI_LIKELY(a->is_dense && !(access & COPIES)) || !bytes) return true;
-    if (!(*data = hki_py_work_stage(c->work, operand, bytes))) return false;
+    if (HKI_LIKELY(a->is_dense && !(access & (COPIES | LABELED)))) return true;
+    if (!(*data = hki_py_work_stage(c->work, operand, bytes + label_bytes(access))) ||
+        (access & LABELED && !place_label(c->work, a->element, access, (char *)*data + bytes)))
+        return false;
+    if (!bytes) return true;
     hki_py_operand *o = &c->work->operands[operand];
     hki_strided_init(&o->staging->array, a->data, a->element.bytes, a->ndim, a->shape, a->strides);
     if (access & WRITES) o->copy_back_bytes = bytes;
@@ -141,8 +167,9 @@ static bool locate(prepared_call *c, int operand, const hki_py_array *a, int acc
 
 static bool set_input(prepared_call *c, const hki_py_array *in, int access)
 {
+    access |= guard_type(c, HKI_PY_IN, in->element);
     c->call.dtype = in->element.dtype;
-    c->call.count = hki_py_count(in->element, in->items);
+    c->call.count = hki_py_count(in->element, in->items) + label_bytes(access);
     return locate(c, HKI_PY_IN, in, READS | access, (void **)&c->call.send);
 }
 
@@ -152,9 +179,10 @@ static bool set_output(prepared_call *c, hki_py_parameter p)
     hki_py_array out;
     if (!describe(c, HKI_PY_OUT, p, true, &out)) return false;
     c->work->result = hki_py_ref(c->from->arguments[p]);
+    const int access = WRITES | guard_type(c, HKI_PY_OUT, out.element);
     c->call.dtype = out.element.dtype;
-    c->call.count = hki_py_count(out.element, out.items);
-    return locate(c, HKI_PY_OUT, &out, WRITES, &c->call.recv);
+    c->call.count = hki_py_count(out.element, out.items) + label_bytes(access);
+    return locate(c, HKI_PY_OUT, &out, access, &c->call.recv);
 }
 
 static const char *element_name(hki_py_element e)
@@ -202,7 +230,8 @@ static bool set_result(prepared_call *c, const hki_py_array *in)
     const bool is_checked = !given && hki_py_bytes(&out) == hki_py_bytes(in);
     const size_t count = hki_py_count(in->element, in->items);
     return (is_checked || check_size(c, P_OUT, &out, in->element, count)) &&
-           locate(c, HKI_PY_OUT, &out, WRITES, &c->call.recv);
+           locate(c, HKI_PY_OUT, &out, WRITES | guard_type(c, HKI_PY_OUT, in->element),
+                  &c->call.recv);
 }
 
 /* Gives `in` the shape of the result, and the call the count of one rank's block. */
@@ -298,9 +327,9 @@ static bool prepare_gather_v(prepared_call *c)
     size_t row_items = 1, rows = 0;
     for (int i = 1; i < in.ndim; i++)
         row_items *= (size_t)in.shape[i];
+    const hki_py_rows *each = (void *)hki_py.PyByteArray_AsString(c->from->arguments[P_OBJECTS]);
     for (int r = 0; r < c->from->queue->ranks; r++) {
-        void *item = hki_py.PyList_GetItem(c->from->arguments[P_OBJECTS], r);
-        const long length = item ? hki_py.PyLong_AsLong(item) : -1;
+        const int64_t length = each[r].count;
         if (length < 0 || (rows += (size_t)length) > PTRDIFF_MAX)
             return HKI_PY_INVALID(c->from->context,
                                   "rank %d has sent no length: make the same call", r);
@@ -341,9 +370,12 @@ static bool prepare_sendrecv(prepared_call *c)
         !describe(c, HKI_PY_IN, P_ARRAY, false, &in) ||
         (receives && !(has_out ? set_output(c, P_OUT) : set_result(c, &in))))
         return false;
-    c->recv_count = has_out ? c->call.count : hki_py_count(in.element, in.items);
+    const size_t out_count = c->call.count;
     c->recv_dtype = has_out ? c->call.dtype : in.element.dtype;
-    return set_input(c, &in, c->from->arguments[P_OUT] == c->from->arguments[P_ARRAY] ? COPIES : 0);
+    if (!set_input(c, &in, c->from->arguments[P_OUT] == c->from->arguments[P_ARRAY] ? COPIES : 0))
+        return false;
+    c->recv_count = has_out ? out_count : c->call.count;
+    return true;
 }
 
 static hk_status send_list(prepared_call *c, hk_comm *comm)

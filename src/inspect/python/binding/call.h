@@ -24,7 +24,7 @@ extern const char *const hki_py_parameter_names[P_COUNT];
 enum {
     HKI_PY_SCAN = HK_OPERATIONS,
     HKI_PY_EXSCAN,
-    HKI_PY_GATHER_V, /* P_OBJECTS is a list of each rank's rows. Root -1 stands for all ranks */
+    HKI_PY_GATHER_V, /* P_OBJECTS is a bytearray of hki_py_rows. Root -1 stands for all ranks */
     HKI_PY_SEND,
     HKI_PY_RECV,
     HKI_PY_RECV_MAX,
@@ -35,6 +35,14 @@ enum {
 /* The lowest tags are reserved: this one for collectives, and the next for parts of objects. */
 #define HKI_PY_COLLECTIVE_TAG INT32_MIN
 #define HKI_PY_PART_TAGS ((1 << 20) - 1)
+
+/* What a _v method tells other ranks about an array. */
+typedef struct hki_py_rows {
+    int64_t count;
+    hki_py_label label;
+    uint32_t shape_hash;     /* of the axes after the first */
+    uint32_t ndim, shape[4]; /* the first few of those, for errors */
+} hki_py_rows;
 
 typedef struct hki_py_call {
     hki_py_queue *queue;

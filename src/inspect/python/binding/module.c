@@ -27,8 +27,8 @@ HK_API void *hk_tool_python_binding(void *hooks)
     hki_py_runtime *s = &hki_py_state;
     s->hooks = hki_py_ref(hooks);
     void *constants = HKI_PY_HOOK("constants", NULL); /* kept for good */
-    if (!constants ||
-        !hki_py.PyArg_ParseTuple(constants, "OOn", &s->invalid, &s->unsupported, &s->header_bytes))
+    if (!constants || !hki_py.PyArg_ParseTuple(constants, "OOOn", &s->invalid, &s->unsupported,
+                                               &s->mismatch, &s->header_bytes))
         return NULL;
     if (s->header_bytes > HEADER_BYTES_WITH_GIL && hki_py.PyCriticalSection_Begin && !s->lock)
         s->lock = constants;

@@ -5,6 +5,8 @@
 
 #include <stdio.h>
 
+#define TEXT_BYTES 96
+
 /* Checks an input before anything is sent. Gives its shape and type, but not its memory. */
 static bool inspect(const hki_py_call *c, void *object, const char *name, hki_py_array *a)
 {
@@ -16,21 +18,77 @@ static bool inspect(const hki_py_call *c, void *object, const char *name, hki_py
             HKI_PY_INVALID(c->context, "%s has no first axis: pass one or more dimensions", name));
 }
 
-void *hki_py_gather_v(hki_py_call *c)
+static bool read_rows(const hki_py_call *c, void *object, const char *name, hki_py_rows *rows)
 {
     hki_py_array a;
-    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer) ||
-        !inspect(c, c->arguments[P_ARRAY], "array", &a))
-        return NULL;
-    void *rows = hki_py.PyLong_FromLongLong(a.shape[0]);
-    hki_py_call step = hki_py_step(c, c->operation, rows, c->peer < 0 ? 0 : c->peer, 0);
-    void *lengths = rows ? hki_py_run_step(c, &step) : NULL;
-    step = hki_py_step(c, HKI_PY_GATHER_V, c->arguments[P_ARRAY], c->peer, 0);
-    step.arguments[P_OUT] = c->arguments[P_OUT];
-    step.arguments[P_OBJECTS] = lengths;
-    void *result = lengths ? hki_py_run_step(c, &step) : NULL;
-    hki_py.Py_DecRef(lengths);
-    hki_py.Py_DecRef(rows);
+    if (!inspect(c, object, name, &a)) return false;
+    *rows = (hki_py_rows){.count = a.shape[0], .ndim = (uint32_t)a.ndim - 1};
+    for (uint32_t i = 0; i < rows->ndim; i++) {
+        rows->shape_hash = (uint32_t)hki_mix(rows->shape_hash + 1ULL, (uint64_t)a.shape[i + 1]);
+        if (i < HKI_COUNT(rows->shape)) rows->shape[i] = (uint32_t)a.shape[i + 1];
+    }
+    return hki_py_label_of(a.element, &rows->label);
+}
+
+static void *new_rows(int n)
+{
+    return hki_py.PyByteArray_FromStringAndSize(NULL, n * (ptrdiff_t)sizeof(hki_py_rows));
+}
+
+static hki_py_rows *rows_in(void *bytearray)
+{
+    return (void *)hki_py.PyByteArray_AsString(bytearray);
+}
+
+static bool are_alike(const hki_py_rows *a, const hki_py_rows *b)
+{
+    return a->label.element.bits == b->label.element.bits && a->shape_hash == b->shape_hash;
+}
+
+/* Writes "f64[n, 2, 3]". */
+static const char *rows_text(const hki_py_rows *rows, char text[TEXT_BYTES])
+{
+    hki_writer out = {text, TEXT_BYTES, 0};
+    hki_append(&out, "%.*s[n", (int)sizeof rows->label.name, rows->label.name);
+    for (size_t i = 0; i < hki_min(rows->ndim, HKI_COUNT(rows->shape)); i++)
+        hki_append(&out, ", %u", rows->shape[i]);
+    hki_append(&out, rows->ndim > HKI_COUNT(rows->shape) ? ", ...]" : "]");
+    return text;
+}
+
+/* Compares each rank's rows with this rank's. `is_shared`: all ranks come to the same verdict. */
+static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
+{
+    const hki_py_rows *own = &each[c->queue->rank];
+    for (int r = 0; r < c->queue->ranks; r++) {
+        if (are_alike(&each[r], own)) continue;
+        char ours[TEXT_BYTES], theirs[TEXT_BYTES];
+        hki_py_raise(hki_py_state.mismatch, c->context,
+                     "this rank passes %s, but rank %d passes %s: use the same dtype, and the same "
+                     "shape after the first axis",
+                     rows_text(own, ours), r, rows_text(&each[r], theirs));
+        c->has_issued = !is_shared;
+        return false;
+    }
+    return true;
+}
+
+void *hki_py_gather_v(hki_py_call *c)
+{
+    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
+    const bool is_all = c->peer < 0, receives = is_all || c->peer == c->queue->rank;
+    void *own = new_rows(1), *each = own && receives ? new_rows(c->queue->ranks) : NULL;
+    void *result = NULL;
+    if (own && (each || !receives) && read_rows(c, c->arguments[P_ARRAY], "array", rows_in(own)) &&
+        hki_py_transfer(c, c->operation, own, each, is_all ? 0 : c->peer, 0) &&
+        (!receives || check_rows(c, rows_in(each), is_all))) {
+        hki_py_call step = hki_py_step(c, HKI_PY_GATHER_V, c->arguments[P_ARRAY], c->peer, 0);
+        step.arguments[P_OUT] = c->arguments[P_OUT];
+        step.arguments[P_OBJECTS] = each;
+        result = hki_py_run_step(c, &step);
+    }
+    hki_py.Py_DecRef(each);
+    hki_py.Py_DecRef(own);
     return result;
 }
 
@@ -74,7 +132,7 @@ static void *split(const hki_py_call *c)
     return tuple;
 }
 
-/* Returns (shape, type, whether that is the name of a NumPy dtype) for allocate(). A name is much
+/* Returns (shape, type, whether that is the name of a NumPy dtype, element). A name is much
  * faster to pickle than an empty array. */
 static void *specify(const hki_py_call *c, void *part)
 {
@@ -82,18 +140,43 @@ static void *specify(const hki_py_call *c, void *part)
     void *shape = inspect(c, part, "an entry of arrays", &a) ? hki_py_shape(&a) : NULL;
     if (!shape) return NULL;
     if (!a.numpy_dtype || a.element.kind == 'V' || a.element.dtype == HK_BF16)
-        return hki_py.Py_BuildValue("NNi", shape, HKI_PY_HOOK("empty", "O(i)", part, 0), 0);
+        return hki_py.Py_BuildValue("NNiL", shape, HKI_PY_HOOK("empty", "O(i)", part, 0), 0,
+                                    a.element.bits);
     char name[16];
     snprintf(name, sizeof name, "%c%u", a.element.kind, a.element.bytes);
-    return hki_py.Py_BuildValue("Nsi", shape, name, 1);
+    return hki_py.Py_BuildValue("NsiL", shape, name, 1, a.element.bits);
 }
 
 static void *allocate(void *specification)
 {
     void *shape, *type;
     int is_name;
-    if (!hki_py.PyArg_ParseTuple(specification, "OOi", &shape, &type, &is_name)) return NULL;
+    int64_t element;
+    if (!hki_py.PyArg_ParseTuple(specification, "OOiL", &shape, &type, &is_name, &element))
+        return NULL;
     return is_name ? hki_py_numpy_empty(shape, type) : HKI_PY_HOOK("empty", "OO", type, shape);
+}
+
+/* Returns `out` if it has the element type of the root's part. The library compares the sizes. */
+static void *check_output(hki_py_call *c, void *out, void *specification)
+{
+    void *shape, *type;
+    int is_name;
+    hki_py_element sent;
+    hki_py_array a;
+    hki_py_owner owner = {0};
+    const bool ok = hki_py.PyArg_ParseTuple(specification, "OOiL", &shape, &type, &is_name,
+                                            &sent.bits) &&
+                    hki_py_describe(&a, &owner, out, true, c->context, "out");
+    hki_py_owner_release(&owner);
+    if (!ok) return NULL;
+    if (a.element.bits == sent.bits) return hki_py_ref(out);
+    hki_py_label label;
+    if (hki_py_label_of(a.element, &label))
+        hki_py_raise(hki_py_state.mismatch, c->context,
+                     "out is %s, but rank %d sends %R: use the same dtype", label.name, c->peer,
+                     type);
+    return NULL;
 }
 
 /* Returns the output for this rank's part. Only the root passes the parts. */
@@ -107,7 +190,7 @@ static void *scatter_shapes(hki_py_call *c, void *parts)
     if (parts && !all) return NULL;
     void *own = hki_py_scatter_entries(c, all), *out = hki_py_optional(c, P_OUT);
     c->has_issued |= own != NULL;
-    out = !own ? NULL : out ? hki_py_ref(out) : allocate(own);
+    out = !own ? NULL : out ? check_output(c, out, own) : allocate(own);
     hki_py.Py_DecRef(own);
     hki_py.Py_DecRef(all);
     return out;
@@ -130,21 +213,30 @@ void *hki_py_scatter_v(hki_py_call *c)
     return out;
 }
 
-/* Returns a bytearray of the number of rows from each rank. */
+static bool read_entries(const hki_py_call *c, void *parts, hki_py_rows *each)
+{
+    for (int r = 0; r < c->queue->ranks; r++) {
+        char first[TEXT_BYTES], other[TEXT_BYTES];
+        if (!read_rows(c, hki_py.PyTuple_GetItem(parts, r), "an entry of arrays", &each[r]))
+            return false;
+        if (!are_alike(each, &each[r]))
+            return HKI_PY_INVALID(c->context,
+                                  "arrays[0] is %s, but arrays[%d] is %s: use the same dtype, and "
+                                  "the same shape after the first axis",
+                                  rows_text(each, first), r, rows_text(&each[r], other));
+    }
+    return true;
+}
+
+/* Returns a bytearray of the hki_py_rows from each rank. */
 static void *exchange_lengths(hki_py_call *c, void *parts)
 {
-    const ptrdiff_t ranks = c->queue->ranks, bytes = sizeof(int64_t);
-    void *lengths = hki_py.PyByteArray_FromStringAndSize(NULL, ranks * bytes);
-    hki_py_array a;
-    for (ptrdiff_t r = 0; lengths && r < ranks; r++) {
-        if (inspect(c, hki_py.PyTuple_GetItem(parts, r), "an entry of arrays", &a))
-            ((int64_t *)hki_py.PyByteArray_AsString(lengths))[r] = a.shape[0];
-        else
-            hki_py_clear(&lengths);
-    }
-    if (lengths && !hki_py_transfer(c, HK_ALL_TO_ALL, lengths, lengths, 0, 0))
-        hki_py_clear(&lengths);
-    return lengths;
+    void *each = new_rows(c->queue->ranks);
+    if (each && !(read_entries(c, parts, rows_in(each)) &&
+                  hki_py_transfer(c, HK_ALL_TO_ALL, each, each, 0, 0) &&
+                  check_rows(c, rows_in(each), true)))
+        hki_py_clear(&each);
+    return each;
 }
 
 void *hki_py_all_to_all_v(hki_py_call *c)
@@ -156,7 +248,7 @@ void *hki_py_all_to_all_v(hki_py_call *c)
     hki_py_array like;
     bool ok = own && inspect(c, own, "an entry of arrays", &like);
     for (int r = 0; ok && r < c->queue->ranks; r++) {
-        like.shape[0] = ((const int64_t *)hki_py.PyByteArray_AsString(lengths))[r];
+        like.shape[0] = rows_in(lengths)[r].count;
         ok = hki_py_append(outs, hki_py_empty(&like, own)) &&
              post(c, works, HKI_PY_RECV, hki_py.PyList_GetItem(outs, r), r);
     }

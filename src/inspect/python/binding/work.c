@@ -109,14 +109,31 @@ static void set_claim(hki_py_work *w, uint32_t claim)
 
 static bool describe_failure(hki_py_work *w)
 {
-    return (w->failure = ASK_HANDLE(w, "failure", "i", w->status)) != NULL;
+    void *error = ASK_HANDLE(w, "failure", "i", w->status);
+    return error && (w->failure = HKI_PY_HOOK("explain", "NL", error, w->opaque.bits));
+}
+
+/* A wrong type breaks the communicator, as it does for the types that the library knows. */
+static bool deliver_labeled(hki_py_work *w)
+{
+    hki_py_label sent;
+    memcpy(&sent, w->label, sizeof sent);
+    if (sent.element.bits == w->opaque.bits) return deliver(w);
+    sent.name[sizeof sent.name - 1] = 0;
+    hk_comm_abort(w->queue->comm);
+    w->status = HK_MISMATCH;
+    w->failure = HKI_PY_HOOK("wrong_dtype", "iiyL", w->queue->rank, w->source, sent.name,
+                             w->opaque.bits);
+    return w->failure != NULL;
 }
 
 bool hki_py_work_end(hki_py_work *w, hk_status status)
 {
     if (w->request) return set_claim(w, UNCLAIMED), true;
     w->status = status;
-    const bool is_settled = status ? describe_failure(w) : deliver(w);
+    const bool is_settled = status     ? describe_failure(w)
+                            : w->label ? deliver_labeled(w)
+                                       : deliver(w);
     if (!is_settled && !status) w->status = HK_NO_MEMORY;
     w->queue->interrupted -= w->is_collective;
     w->is_pending = false;
@@ -201,6 +218,8 @@ void hki_py_work_put(hki_py_work *w)
         clear_work(w);
         w->status = HK_OK;
         w->result_form = w->result_items = 0;
+        w->opaque.bits = 0;
+        w->label = NULL;
         w->issuer = 0;
         w->sends = w->is_collective = false;
         if (!q->spare) return (void)(q->spare = w);

@@ -45,6 +45,8 @@ typedef struct hki_py_work {
     void *handle, *result, *failure, *source_object;
     hk_status status;
     int source;
+    hki_py_element opaque;   /* the call's element if that is of kind 'V'; else 0 */
+    const void *label;       /* the sender's hki_py_label, unaligned; NULL if none is expected */
     hki_py_form result_form; /* of a scalar result, which is built at the end */
     int result_items;        /* not 0: it is a list of so many */
     _Atomic uint32_t claim;
