@@ -91,6 +91,10 @@ def pickling() -> tuple[object, str, tuple[str], object]:
     return pickle, "dumps", ("buffer_callback",), pickle.loads
 
 
+def reason(error: BaseException) -> bytes:
+    return f"{type(error).__name__}: {error}".encode(errors="replace")
+
+
 def loads(data: bytearray, buffers: list[bytearray]) -> object:
     return pickle.loads(data, buffers=buffers)
 

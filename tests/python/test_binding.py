@@ -45,8 +45,8 @@ WRONG_CALLS = {
     "all_to_all_v: arrays is no list of 2": lambda c: c.all_to_all_v([X]),
     "all_to_all_v: an entry of arrays: str is no": lambda c: c.all_to_all_v([X, "x"]),
     r"all_to_all_v: arrays.0. is f64.n., but .* i64": lambda c: c.all_to_all_v([X, X.view("i8")]),
-    "scatter_v: arrays: NoneType is no array": lambda c: c.scatter_v(None, c.rank),
-    "scatter_object: objects is no list of 2": lambda c: c.scatter_object(None, c.rank),
+    "scatter_v: .*arrays: NoneType is no array": lambda c: c.scatter_v(None),
+    "scatter_object: .*objects is no list of 2": lambda c: c.scatter_object(None),
     "gather_object: root 2 is not a rank": lambda c: c.gather_object(0, 2),
     "send_object: an argument .* tag is": lambda c: c.send_object(0, 0, 2**31),
     "sendrecv: source 2 is not a rank": lambda c: c.sendrecv(X, 0, 2),
@@ -304,6 +304,34 @@ def unlike_rows(rank, _ranks, _place):
                 comm.all_to_all_v([pair[rank]] * 2) if is_list else comm.all_gather_v(pair[rank])
 
 
+def wrong_on_one_rank(rank, _ranks, _place):
+    lock, big = threading.Lock(), np.ones(2000)
+    obj, x = (lock, MASKED) if rank == 1 else (big, X)
+    with hocket.init() as comm:
+        for error, call, notified in [
+            (TypeError, lambda: comm.all_gather_object(obj), (0, 2)),
+            (TypeError, lambda: comm.gather_object(obj), (0,)),
+            (TypeError, lambda: comm.broadcast_object(obj, 1), (0, 2)),
+            (TypeError, lambda: comm.scatter_object([big, big, lock], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.scatter_object([big], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.scatter_v([X], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.scatter_v([X, X, x], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.all_gather_v(x), (0, 2)),
+            (hocket.Invalid, lambda: comm.all_to_all_v([X] * (3 - rank % 2)), (0, 2)),
+        ]:
+            if rank == 1:
+                with pytest.raises(error, match="pickle|no list|masked"):
+                    call()
+            elif rank in notified:
+                with pytest.raises(hocket.Invalid, match="rank 1 could not send its argument"):
+                    call()
+            else:
+                call()
+            assert comm.all_gather_object(rank) == [0, 1, 2]
+        with pytest.raises((hocket.Invalid, hocket.Aborted)):
+            comm.gather_v(x), comm.barrier()
+
+
 def leaks(rank, _ranks, _place):
     x, big, peer = np.ones(4), np.ones(2000), 1 - rank
     view, text = memoryview(bytearray(8)), "x" * 300
@@ -379,6 +407,7 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (unlike_dtypes, 2),
         (like_dtypes, 2),
         (unlike_rows, 2),
+        (wrong_on_one_rank, 3),
         (leaks, 2),
         (statistics, 2),
     ],

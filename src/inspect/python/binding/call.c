@@ -553,6 +553,17 @@ void *hki_py_run_step(hki_py_call *outer, hki_py_call *step)
     return result;
 }
 
+bool hki_py_defer_error(hki_py_call *c)
+{
+    if (hki_py.PyErr_ExceptionMatches(*hki_py.PyExc_KeyboardInterrupt)) {
+        c->has_issued = true;
+        return false;
+    }
+    hki_py_state.fetch_error(&c->error[0], &c->error[1], &c->error[2]);
+    hki_py_state.normalize_error(&c->error[0], &c->error[1], &c->error[2]);
+    return true;
+}
+
 bool hki_py_transfer(hki_py_call *outer, int operation, void *array, void *out, int peer, int tag)
 {
     hki_py_call step = hki_py_step(outer, operation, array, peer, tag);

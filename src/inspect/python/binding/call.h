@@ -38,7 +38,7 @@ enum {
 
 /* What a _v method tells other ranks about an array. */
 typedef struct hki_py_rows {
-    int64_t count;
+    int64_t count; /* negative: the rank's argument is wrong */
     hki_py_label label;
     uint32_t shape_hash;     /* of the axes after the first */
     uint32_t ndim, shape[4]; /* the first few of those, for errors */
@@ -51,6 +51,7 @@ typedef struct hki_py_call {
     int peer, tag; /* unless an argument gives them. `peer` is also the root */
     bool blocks;
     bool has_issued;          /* so other ranks count on the rest of the call */
+    void **error;             /* type, value and traceback: see hki_py_defer_error */
     void *arguments[P_COUNT]; /* borrowed; NULL if absent */
 } hki_py_call;
 
@@ -74,6 +75,10 @@ static inline hki_py_call hki_py_step(const hki_py_call *outer, int operation, v
 void *hki_py_run_step(hki_py_call *outer, hki_py_call *step);
 /* Runs a blocking step, and drops its result. `out` may be NULL. */
 bool hki_py_transfer(hki_py_call *outer, int operation, void *array, void *out, int peer, int tag);
+
+/* Puts the exception aside until the method returns, so that this rank can tell the others in the
+ * first step. Otherwise their call would match its next one. Returns false for Ctrl-C. */
+bool hki_py_defer_error(hki_py_call *);
 
 /* Returns NULL for None too. */
 static inline void *hki_py_optional(const hki_py_call *c, hki_py_parameter p)

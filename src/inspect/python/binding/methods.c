@@ -101,12 +101,17 @@ static void *call_method(const method_spec *spec, void *self, void *const *given
     const int is_async = async_op ? hki_py.PyObject_IsTrue(async_op) : 0;
     if (is_async < 0) return NULL;
     c.blocks = !is_async;
+    void *error[3] = {0};
+    c.error = error;
     void *result = spec->run(&c);
     /* A call of several operations cannot resume, and its rest would match the next call. */
     if (HKI_UNLIKELY(!result) && c.has_issued && !(spec->keywords & BIT(ASYNC_OP)) && q->is_open &&
         !hki_is_broken(&q->comm->tasks))
         hk_comm_abort(q->comm);
-    return result;
+    if (HKI_LIKELY(!*error)) return result;
+    hki_py.Py_DecRef(result);
+    hki_py_state.restore_error(error[0], error[1], error[2]);
+    return NULL;
 }
 
 #define ASYNC BIT(ASYNC_OP)
@@ -139,7 +144,8 @@ static void *call_method(const method_spec *spec, void *self, void *const *given
     X(gather_object, hki_py_gather_object, HK_GATHER, 0, 1, {P_OBJ, P_ROOT}, 0)                    \
     X(scatter_object, hki_py_scatter_object, 0, 0, 0, {P_OBJECTS, P_ROOT}, 0)                      \
     X(send_object, hki_py_send_object, 0, 0, 2, {P_OBJ, P_PEER, P_TAG}, ASYNC)                     \
-    X(recv_object, hki_py_recv_object, 0, HK_ANY_SOURCE, 0, {P_PEER, P_TAG}, BIT(RETURN_SOURCE))
+    X(recv_object, hki_py_recv_object, HKI_PY_RECV, HK_ANY_SOURCE, 0, {P_PEER, P_TAG},             \
+      BIT(RETURN_SOURCE))
 // clang-format on
 
 #define DEFINE_METHOD(name, ...)                                                                   \

@@ -1,12 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/python/binding/objects.h"
 
+#include <stdio.h>
+
 #define HEADER_BYTES 256            /* of a collective, which sends all of them */
 #define P2P_HEADER_BYTES (32 << 10) /* at most */
 #define IN_BAND_BYTES 8192          /* a smaller buffer is copied faster than a message is sent */
 #define PROTOCOL 5
 #define PICKLE_START "\x80\x05"
 #define ANNOUNCEMENT 0x6a626f68
+#define REFUSAL '!' /* starts a header that holds the sender's error instead of an object */
 #define ALL_PEERS (-1)
 
 typedef struct object_announcement {
@@ -15,9 +18,10 @@ typedef struct object_announcement {
     uint64_t pickle_bytes, buffers;
 } object_announcement;
 
-/* Both members are references. `buffers` is a list. */
+/* The pointers are references. `buffers` is a list. */
 typedef struct pickled_object {
-    void *pickle, *buffers;
+    void *pickle, *buffers, *refusal;
+    int sender;
 } pickled_object;
 
 static struct {
@@ -36,6 +40,7 @@ static void release(pickled_object *p)
 {
     hki_py_clear(&p->pickle);
     hki_py_clear(&p->buffers);
+    hki_py_clear(&p->refusal);
 }
 
 static void *new_bytearray(size_t bytes)
@@ -126,17 +131,36 @@ static bool pack(const hki_py_call *c, void *object, char *header, void **messag
     return ok;
 }
 
+static char *header_at(void *headers, int i)
+{
+    return hki_py.PyByteArray_AsString(headers) + (size_t)i * HEADER_BYTES;
+}
+
+/* After an exception, sends it in the n headers, in place of any objects and their parts. */
+static bool refuse(hki_py_call *c, void *headers, int n, void **messages)
+{
+    if (!hki_py_defer_error(c)) return false;
+    hki_py_clear(messages);
+    void *reason = HKI_PY_HOOK("reason", "(O)", c->error[1]);
+    if (!reason) hki_py.PyErr_Clear();
+    for (int i = 0; i < n; i++)
+        snprintf(header_at(headers, i), HEADER_BYTES, "%c%s", REFUSAL,
+                 reason ? hki_py.PyBytes_AsString(reason) : "an exception");
+    hki_py.Py_DecRef(reason);
+    return true;
+}
+
+static bool pack_one(hki_py_call *c, void *object, void *header, void **messages, int peer)
+{
+    return pack(c, object, header_at(header, 0), messages, peer) || refuse(c, header, 1, messages);
+}
+
 /* Returns a bytearray of so many zeroed headers. pickle.loads ignores the padding. */
 static void *new_headers(int n)
 {
     void *headers = new_bytearray((size_t)n * HEADER_BYTES);
     if (headers) memset(hki_py.PyByteArray_AsString(headers), 0, (size_t)n * HEADER_BYTES);
     return headers;
-}
-
-static char *header_at(void *headers, int i)
-{
-    return hki_py.PyByteArray_AsString(headers) + (size_t)i * HEADER_BYTES;
 }
 
 /* ---- Receivers */
@@ -156,6 +180,11 @@ static bool receive(hki_py_call *c, int operation, void *headers, int i, int pee
                     pickled_object *p)
 {
     const char *header = header_at(headers, i);
+    p->sender = peer;
+    if (*header == REFUSAL && c->operation != HKI_PY_RECV) {
+        p->refusal = hki_py.PyBytes_FromStringAndSize(header + 1, HEADER_BYTES - 1);
+        return p->refusal != NULL;
+    }
     if (memcmp(header, PICKLE_START, strlen(PICKLE_START)) == 0) {
         p->pickle = i ? hki_py.PyBytes_FromStringAndSize(header, HEADER_BYTES)
                       : hki_py_ref(headers);
@@ -181,6 +210,11 @@ static bool receive(hki_py_call *c, int operation, void *headers, int i, int pee
 static void *load(hki_py_call *c, const pickled_object *p)
 {
     c->has_issued = false;
+    if (p->refusal) {
+        hki_py_raise(hki_py_state.invalid, c->context, "rank %d could not send its argument: %s",
+                     p->sender, hki_py.PyBytes_AsString(p->refusal));
+        return NULL;
+    }
     if (p->buffers) return HKI_PY_HOOK("loads", "OO", p->pickle, p->buffers);
     return find_pickle() ? hki_py.PyObject_CallFunctionObjArgs(pickle.loads, p->pickle, NULL)
                          : NULL;
@@ -234,7 +268,7 @@ void *hki_py_broadcast_object(hki_py_call *c)
     const bool is_root = c->queue->rank == c->peer;
     void *object = c->arguments[P_OBJ] ? c->arguments[P_OBJ] : hki_py.none;
     void *header = new_headers(1), *messages = NULL, *result = NULL;
-    if (header && (!is_root || pack(c, object, header_at(header, 0), &messages, c->peer)) &&
+    if (header && (!is_root || pack_one(c, object, header, &messages, c->peer)) &&
         hki_py_transfer(c, HK_BROADCAST, header, NULL, c->peer, 0) && broadcast_parts(c, messages))
         result = is_root ? hki_py_ref(object) : receive_one(c, HK_BROADCAST, header, c->peer);
     hki_py.Py_DecRef(messages);
@@ -259,8 +293,8 @@ void *hki_py_gather_object(hki_py_call *c)
     void *header = new_headers(1), *headers = receives ? new_headers(c->queue->ranks) : NULL;
     void *messages = NULL, *sends = NULL, *result = NULL;
     if (header && (headers || !receives) &&
-        (is_root || pack(c, c->arguments[P_OBJ], header_at(header, 0), &messages,
-                         is_all ? ALL_PEERS : c->peer)) &&
+        (is_root ||
+         pack_one(c, c->arguments[P_OBJ], header, &messages, is_all ? ALL_PEERS : c->peer)) &&
         hki_py_transfer(c, c->operation, header, headers, c->peer, 0) &&
         (!messages || (sends = send_list(c, messages, !receives))))
         result = receives ? receive_each(c, headers, sends) : hki_py_ref(hki_py.none);
@@ -273,16 +307,18 @@ void *hki_py_gather_object(hki_py_call *c)
 
 void *hki_py_scatter_entries(hki_py_call *c, void *tuple)
 {
-    void *header = new_headers(1), *headers = tuple ? new_headers(c->queue->ranks) : NULL;
+    const bool is_root = c->queue->rank == c->peer;
+    void *header = new_headers(1), *headers = is_root ? new_headers(c->queue->ranks) : NULL;
     void *messages = NULL, *result = NULL;
-    bool ok = header && (headers || !tuple);
-    for (int r = 0; ok && tuple && r < c->queue->ranks; r++)
-        ok = r == c->peer ||
-             pack(c, hki_py.PyTuple_GetItem(tuple, r), header_at(headers, r), &messages, r);
+    bool ok = header && (headers || !is_root), is_packed = !is_root || tuple;
+    for (int r = 0; ok && tuple && is_packed && r < c->queue->ranks; r++)
+        is_packed = r == c->peer ||
+                    pack(c, hki_py.PyTuple_GetItem(tuple, r), header_at(headers, r), &messages, r);
+    ok = ok && (is_packed || refuse(c, headers, c->queue->ranks, &messages));
     if (ok && hki_py_transfer(c, HK_SCATTER, headers, header, c->peer, 0) &&
         (!messages || hki_py_drop(send_list(c, messages, true))))
-        result = tuple ? hki_py_ref(hki_py.PyTuple_GetItem(tuple, c->peer))
-                       : receive_one(c, HKI_PY_RECV, header, c->peer);
+        result = tuple && is_packed ? hki_py_ref(hki_py.PyTuple_GetItem(tuple, c->peer))
+                                    : receive_one(c, HKI_PY_RECV, header, c->peer);
     hki_py.Py_DecRef(messages);
     hki_py.Py_DecRef(headers);
     hki_py.Py_DecRef(header);
@@ -291,10 +327,8 @@ void *hki_py_scatter_entries(hki_py_call *c, void *tuple)
 
 void *hki_py_scatter_object(hki_py_call *c)
 {
-    void *tuple = NULL;
-    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer) ||
-        (c->queue->rank == c->peer && !(tuple = hki_py_read_entries(c, P_OBJECTS))))
-        return NULL;
+    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
+    void *tuple = c->queue->rank == c->peer ? hki_py_read_entries(c, P_OBJECTS) : NULL;
     void *result = hki_py_scatter_entries(c, tuple);
     hki_py.Py_DecRef(tuple);
     return result;

@@ -4,7 +4,8 @@
  *
  * The first message is a header. A small pickle is the header itself. Otherwise the header
  * announces the parts that follow: the pickle, the lengths of its out-of-band buffers, and those
- * buffers, which are sent from where they are. A rank's own object is returned as it is. */
+ * buffers, which are sent from where they are. A rank's own object is returned as it is. In a
+ * collective, a rank that cannot send its object sends the text of its exception as the header. */
 #ifndef HKI_BINDING_OBJECTS_H
 #define HKI_BINDING_OBJECTS_H
 
@@ -14,7 +15,8 @@ void *hki_py_broadcast_object(hki_py_call *);
 /* The call's operation is HK_GATHER or HK_ALL_GATHER. */
 void *hki_py_gather_object(hki_py_call *);
 void *hki_py_scatter_object(hki_py_call *);
-/* The same as a part of a call, whose `peer` is the root. Only that passes a tuple. */
+/* The same as a part of a call, whose `peer` is the root. Only that passes a tuple, or
+ * NULL with an exception set. */
 void *hki_py_scatter_entries(hki_py_call *, void *tuple);
 void *hki_py_send_object(hki_py_call *);
 void *hki_py_recv_object(hki_py_call *);

@@ -40,6 +40,14 @@ static hki_py_rows *rows_in(void *bytearray)
     return (void *)hki_py.PyByteArray_AsString(bytearray);
 }
 
+/* After an exception, announces it in place of n arrays. */
+static bool refuse(hki_py_call *c, hki_py_rows *rows, int n)
+{
+    for (int i = 0; i < n; i++)
+        rows[i] = (hki_py_rows){.count = -1};
+    return hki_py_defer_error(c);
+}
+
 static bool are_alike(const hki_py_rows *a, const hki_py_rows *b)
 {
     return a->label.element.bits == b->label.element.bits && a->shape_hash == b->shape_hash;
@@ -60,6 +68,14 @@ static const char *rows_text(const hki_py_rows *rows, char text[TEXT_BYTES])
 static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
 {
     const hki_py_rows *own = &each[c->queue->rank];
+    int refusals = 0, first = 0;
+    for (int r = 0; r < c->queue->ranks; r++)
+        if (each[r].count < 0 && !refusals++) first = r;
+    if (refusals) {
+        c->has_issued = !is_shared && refusals < c->queue->ranks;
+        return HKI_PY_INVALID(c->context, "rank %d could not send its argument: see its error",
+                              first);
+    }
     for (int r = 0; r < c->queue->ranks; r++) {
         if (are_alike(&each[r], own)) continue;
         char ours[TEXT_BYTES], theirs[TEXT_BYTES];
@@ -79,13 +95,15 @@ void *hki_py_gather_v(hki_py_call *c)
     const bool is_all = c->peer < 0, receives = is_all || c->peer == c->queue->rank;
     void *own = new_rows(1), *each = own && receives ? new_rows(c->queue->ranks) : NULL;
     void *result = NULL;
-    if (own && (each || !receives) && read_rows(c, c->arguments[P_ARRAY], "array", rows_in(own)) &&
+    if (own && (each || !receives) &&
+        (read_rows(c, c->arguments[P_ARRAY], "array", rows_in(own)) ||
+         refuse(c, rows_in(own), 1)) &&
         hki_py_transfer(c, c->operation, own, each, is_all ? 0 : c->peer, 0) &&
         (!receives || check_rows(c, rows_in(each), is_all))) {
         hki_py_call step = hki_py_step(c, HKI_PY_GATHER_V, c->arguments[P_ARRAY], c->peer, 0);
         step.arguments[P_OUT] = c->arguments[P_OUT];
         step.arguments[P_OBJECTS] = each;
-        result = hki_py_run_step(c, &step);
+        result = *c->error ? hki_py_ref(hki_py.none) : hki_py_run_step(c, &step);
     }
     hki_py.Py_DecRef(each);
     hki_py.Py_DecRef(own);
@@ -187,7 +205,6 @@ static void *scatter_shapes(hki_py_call *c, void *parts)
         void *one = specify(c, hki_py.PyTuple_GetItem(parts, r));
         if (!one || hki_py.PyTuple_SetItem(all, r, one)) hki_py_clear(&all);
     }
-    if (parts && !all) return NULL;
     void *own = hki_py_scatter_entries(c, all), *out = hki_py_optional(c, P_OUT);
     c->has_issued |= own != NULL;
     out = !own ? NULL : out ? check_output(c, out, own) : allocate(own);
@@ -198,10 +215,8 @@ static void *scatter_shapes(hki_py_call *c, void *parts)
 
 void *hki_py_scatter_v(hki_py_call *c)
 {
-    void *parts = NULL;
-    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer) ||
-        (c->queue->rank == c->peer && !(parts = split(c))))
-        return NULL;
+    if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
+    void *parts = c->queue->rank == c->peer ? split(c) : NULL;
     void *out = scatter_shapes(c, parts), *works = out && parts ? hki_py.PyList_New(0) : NULL;
     const bool ok = parts ? works && post(c, works, HKI_PY_RECV, out, c->peer) &&
                                 send_and_wait(c, works, parts)
@@ -228,11 +243,12 @@ static bool read_entries(const hki_py_call *c, void *parts, hki_py_rows *each)
     return true;
 }
 
-/* Returns a bytearray of the hki_py_rows from each rank. */
+/* Returns a bytearray of the hki_py_rows from each rank. NULL parts: an exception is set. */
 static void *exchange_lengths(hki_py_call *c, void *parts)
 {
     void *each = new_rows(c->queue->ranks);
-    if (each && !(read_entries(c, parts, rows_in(each)) &&
+    if (each && !(((parts && read_entries(c, parts, rows_in(each))) ||
+                   refuse(c, rows_in(each), c->queue->ranks)) &&
                   hki_py_transfer(c, HK_ALL_TO_ALL, each, each, 0, 0) &&
                   check_rows(c, rows_in(each), true)))
         hki_py_clear(&each);
@@ -242,7 +258,7 @@ static void *exchange_lengths(hki_py_call *c, void *parts)
 void *hki_py_all_to_all_v(hki_py_call *c)
 {
     void *parts = hki_py_read_entries(c, P_ARRAYS);
-    void *lengths = parts ? exchange_lengths(c, parts) : NULL;
+    void *lengths = exchange_lengths(c, parts);
     void *outs = lengths ? hki_py.PyList_New(0) : NULL, *works = outs ? hki_py.PyList_New(0) : NULL;
     void *own = works ? hki_py.PyTuple_GetItem(parts, c->queue->rank) : NULL;
     hki_py_array like;
