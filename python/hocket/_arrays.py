@@ -258,6 +258,8 @@ def view(array: Any, what: str, write: bool = False) -> View:
         return _of_dlpack(what, array, write)
     if hasattr(array, "__cuda_array_interface__"):
         raise _not_host(what, "a GPU")
+    if hasattr(array, "to_numpy"):
+        raise _errors.Invalid(f"{what}: {type(array).__name__} is no array: pass x.to_numpy()")
     raise _errors.Invalid(
         f"{what}: {type(array).__name__} is no array: pass a NumPy array, a CPU tensor, a buffer "
         "or a number, or use a call such as broadcast_object"

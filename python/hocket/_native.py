@@ -73,6 +73,9 @@ def explain(error: _errors.Error, opaque: int) -> _errors.Error:
             f"{str(error).rstrip('.')}. This rank's dtype, {opaque_name(opaque).decode()}, is sent "
             "as u8 with a checksum: use the same dtype and size on all ranks"
         )
+    start, overlap, _ = str(error).partition("send and recv overlap")
+    if overlap:
+        return type(error)(f"{start}array and out overlap, but not in place: pass array.copy()")
     return error
 
 

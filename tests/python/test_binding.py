@@ -18,6 +18,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from numpy.lib.stride_tricks import as_strided
 from ranks import LIMIT_S, ctrl_c, run, say, wait_for, wait_until, when_blocked
 
 import hocket
@@ -25,6 +26,8 @@ from hocket import _stats
 
 X, MASKED, POINTERS = np.ones(4), np.ma.array([1.0, 2.0], mask=[0, 1]), np.array([None, 1])
 RECORDS = np.zeros(1, "i4,O")
+REPEATED, WINDOWS = as_strided(X, (4,), (0,)), as_strided(X, (2, 2), (8, 8))
+FRAME = type("DataFrame", (), {"to_numpy": None})()
 WRONG_CALLS = {
     "all_reduce: array is a masked array": lambda c: c.all_reduce(MASKED),
     "all_gather: out is a masked array": lambda c: c.all_gather(1.0, out=MASKED),
@@ -41,6 +44,12 @@ WRONG_CALLS = {
     "all_reduce: out: float is not writable": lambda c: c.all_reduce(1.0, out=2.0),
     "all_to_all: out .* same dtype": lambda c: c.all_to_all(X.view("m8[s]"), out=X.view("m8[D]")),
     "all_to_all: array has 3 rows.*_v": lambda c: c.all_to_all(X[:3]),
+    "all_to_all: array has no first axis": lambda c: c.all_to_all(np.array(1.0)),
+    "all_reduce: out has strides that overlap": lambda c: c.all_reduce(X, out=REPEATED),
+    "recv: array has strides that overlap": lambda c: c.recv(WINDOWS),
+    "all_reduce: array and out overlap.*copy": lambda c: c.all_reduce(X[:3], out=X[1:]),
+    "all_gather: array: DataFrame .*to_numpy": lambda c: c.all_gather(FRAME),
+    "send: peer is None, which only sendrecv": lambda c: c.send(X, None),
     "all_gather_v: array has no first axis": lambda c: c.all_gather_v(1.0),
     "all_to_all_v: arrays is no list of 2": lambda c: c.all_to_all_v([X]),
     "all_to_all_v: an entry of arrays: str is no": lambda c: c.all_to_all_v([X, "x"]),
@@ -332,6 +341,14 @@ def wrong_on_one_rank(rank, _ranks, _place):
             comm.gather_v(x), comm.barrier()
 
 
+def two_views(rank, _ranks, _place):
+    with hocket.init() as comm:
+        x = np.full(2, rank)
+        assert comm.all_to_all(x[:], out=x[:]).tolist() == [0, 1]
+        x = np.arange(1e6)
+        assert (comm.sendrecv(x[:-1000], 1 - rank, out=x[1000:]) == np.arange(999000)).all()
+
+
 def leaks(rank, _ranks, _place):
     x, big, peer = np.ones(4), np.ones(2000), 1 - rank
     view, text = memoryview(bytearray(8)), "x" * 300
@@ -408,6 +425,7 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (like_dtypes, 2),
         (unlike_rows, 2),
         (wrong_on_one_rank, 3),
+        (two_views, 2),
         (leaks, 2),
         (statistics, 2),
     ],

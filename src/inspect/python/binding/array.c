@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/python/binding/array.h"
 
+#include <stdlib.h>
+
 #define NPY_WRITEABLE 0x400
 
 /* The start of PyArrayObject_fields, which is the same in NumPy 1 and 2. Reading it is much faster
@@ -156,6 +158,20 @@ static int describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is_
     }
 }
 
+/* Returns whether an axis steps into the span of those with smaller strides. No slice does. */
+static bool overlaps_itself(const hki_py_array *a)
+{
+    for (int i = 0; i < a->ndim; i++) {
+        const ptrdiff_t stride = labs(a->strides[i]);
+        ptrdiff_t span = a->element.bytes;
+        for (int j = 0; j < a->ndim; j++)
+            if (j != i && labs(a->strides[j]) <= stride)
+                span += (a->shape[j] - 1) * labs(a->strides[j]);
+        if (a->shape[i] > 1 && stride < span) return true;
+    }
+    return false;
+}
+
 int64_t hki_py_form_of(void *object) { return hki_py_cache_get(&forms, hki_py_type(object)); }
 
 bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is_written,
@@ -172,7 +188,11 @@ bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is
                               "%s holds references to objects, which mean nothing to other ranks: "
                               "use a call such as broadcast_object",
                               name);
-    if (is_writable || !is_written) return true;
+    if (!is_written) return true;
+    if (is_writable)
+        return HKI_LIKELY(a->is_dense) || !overlaps_itself(a) ||
+               HKI_PY_INVALID(context, "%s has strides that overlap its elements: pass a copy",
+                              name);
     hki_py.Py_DecRef(
         HKI_PY_HOOK("refuse_output", "Oiss", object, context.rank, context.call, name));
     return false;

@@ -45,6 +45,9 @@ bool hki_py_read_int(const hki_py_call *c, hki_py_parameter p, int *value)
 bool hki_py_read_rank(const hki_py_call *c, hki_py_parameter p, int lowest, int *rank)
 {
     if (!c->arguments[p]) return true;
+    if (c->arguments[p] == hki_py.none)
+        return HKI_PY_INVALID(c->context, "%s is None, which only sendrecv accepts: pass a rank",
+                              hki_py_parameter_names[p]);
     if (!hki_py_read_int(c, p, rank)) return false;
     return (*rank >= lowest && *rank < c->queue->ranks) ||
            HKI_PY_INVALID(c->context, "%s %d is not a rank of this communicator (0 to %d)",
@@ -244,11 +247,14 @@ static bool reshape(prepared_call *c, hki_py_array *in)
         in->items *= (size_t)ranks;
     }
     if (!IS_ONE_OF(operation, SPLITS)) return true;
-    if (!in->ndim || in->shape[0] % ranks)
+    if (!in->ndim)
+        return HKI_PY_INVALID(c->from->context,
+                              "array has no first axis: pass one or more dimensions");
+    if (in->shape[0] % ranks)
         return HKI_PY_INVALID(c->from->context,
                               "array has %zd rows, and is not split by %d ranks along its first "
                               "axis: pad it%s",
-                              in->ndim ? in->shape[0] : 0, ranks,
+                              in->shape[0], ranks,
                               c->call.op ? "" : ", or use the method whose name ends in _v");
     c->call.count /= (size_t)ranks;
     if (operation != HK_ALL_TO_ALL) {
@@ -294,7 +300,10 @@ static bool prepare_collective(prepared_call *c)
                              : 0) ||
         !reshape(c, &in) || (hki_py_optional(c->from, P_RESIDUAL) && !set_residual(c)))
         return false;
-    if (!in_place) return !has_result || set_result(c, &in);
+    if (!in_place && has_result && !set_result(c, &in)) return false;
+    if (operation == HK_ALL_TO_ALL && c->call.send == c->call.recv) /* two views of one array */
+        return locate(c, HKI_PY_IN, &in, READS | COPIES, (void **)&c->call.send);
+    if (!in_place) return true;
     c->call.recv = (void *)c->call.send;
     c->work->result = hki_py_ref(c->from->arguments[P_OUT]);
     return true;
@@ -372,8 +381,9 @@ static bool prepare_sendrecv(prepared_call *c)
         return false;
     const size_t out_count = c->call.count;
     c->recv_dtype = has_out ? c->call.dtype : in.element.dtype;
-    if (!set_input(c, &in, c->from->arguments[P_OUT] == c->from->arguments[P_ARRAY] ? COPIES : 0))
-        return false;
+    const uintptr_t from = (uintptr_t)in.data, to = (uintptr_t)c->call.recv;
+    const bool overlaps = from < to + c->bytes && to < from + hki_py_bytes(&in); /* bytes of out */
+    if (!set_input(c, &in, overlaps ? COPIES : 0)) return false;
     c->recv_count = has_out ? out_count : c->call.count;
     return true;
 }
