@@ -2,7 +2,7 @@
 """The types of _comm.py. A result has the type of the input, or is a Work of that."""
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Literal, Protocol, TypeVar, overload, runtime_checkable
+from typing import Any, Literal, Protocol, SupportsIndex, TypeVar, overload, runtime_checkable
 
 from ._handle import Handle
 from ._recovery import Agreement
@@ -15,6 +15,10 @@ _T = TypeVar("_T", covariant=True)
 _Op = Op | Literal["sum", "prod", "min", "max", "avg", "band", "bor", "bxor"]
 
 ANY_SOURCE: int
+
+class _NumPyScalar(Protocol):
+    @property
+    def ndim(self) -> Literal[0]: ...
 
 @runtime_checkable
 class Work(Protocol[_T]):
@@ -35,6 +39,30 @@ class Comm:
     def __init__(self, handle: Handle) -> None: ...
     def __enter__(self) -> Comm: ...
     def __exit__(self, *exception: object) -> None: ...
+    @overload
+    def all_reduce(
+        self,
+        array: bool,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[False] = ...,
+        timeout: float | None = ...,
+        wire: str | None = ...,
+        residual: object = ...,
+    ) -> int: ...
+    @overload
+    def all_reduce(
+        self,
+        array: bool,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[True],
+        timeout: float | None = ...,
+        wire: str | None = ...,
+        residual: object = ...,
+    ) -> Work[int]: ...
     @overload
     def all_reduce(
         self,
@@ -59,6 +87,24 @@ class Comm:
         wire: str | None = ...,
         residual: object = ...,
     ) -> Work[_A]: ...
+    @overload
+    def all_gather(
+        self,
+        array: _NumPyScalar,
+        *,
+        out: None = ...,
+        async_op: Literal[False] = ...,
+        timeout: float | None = ...,
+    ) -> Any: ...
+    @overload
+    def all_gather(
+        self,
+        array: _NumPyScalar,
+        *,
+        out: None = ...,
+        async_op: Literal[True],
+        timeout: float | None = ...,
+    ) -> Work[Any]: ...
     @overload
     def all_gather(
         self,
@@ -116,20 +162,49 @@ class Comm:
     def broadcast(
         self,
         array: _A,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         async_op: Literal[False] = ...,
         timeout: float | None = ...,
     ) -> _A: ...
     @overload
     def broadcast(
-        self, array: _A, root: int = ..., *, async_op: Literal[True], timeout: float | None = ...
+        self,
+        array: _A,
+        root: SupportsIndex = ...,
+        *,
+        async_op: Literal[True],
+        timeout: float | None = ...,
     ) -> Work[_A]: ...
     @overload
     def reduce(
         self,
+        array: bool,
+        root: SupportsIndex = ...,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[False] = ...,
+        timeout: float | None = ...,
+        wire: str | None = ...,
+    ) -> int | None: ...
+    @overload
+    def reduce(
+        self,
+        array: bool,
+        root: SupportsIndex = ...,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[True],
+        timeout: float | None = ...,
+        wire: str | None = ...,
+    ) -> Work[int | None]: ...
+    @overload
+    def reduce(
+        self,
         array: _A,
-        root: int = ...,
+        root: SupportsIndex = ...,
         op: _Op = ...,
         *,
         out: _A | None = ...,
@@ -141,7 +216,7 @@ class Comm:
     def reduce(
         self,
         array: _A,
-        root: int = ...,
+        root: SupportsIndex = ...,
         op: _Op = ...,
         *,
         out: _A | None = ...,
@@ -152,8 +227,28 @@ class Comm:
     @overload
     def gather(
         self,
+        array: _NumPyScalar,
+        root: SupportsIndex = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[False] = ...,
+        timeout: float | None = ...,
+    ) -> Any | None: ...
+    @overload
+    def gather(
+        self,
+        array: _NumPyScalar,
+        root: SupportsIndex = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[True],
+        timeout: float | None = ...,
+    ) -> Work[Any | None]: ...
+    @overload
+    def gather(
+        self,
         array: _N,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: None = ...,
         async_op: Literal[False] = ...,
@@ -163,7 +258,7 @@ class Comm:
     def gather(
         self,
         array: _N,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: None = ...,
         async_op: Literal[True],
@@ -173,7 +268,7 @@ class Comm:
     def gather(
         self,
         array: _A,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[False] = ...,
@@ -183,7 +278,7 @@ class Comm:
     def gather(
         self,
         array: _A,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[True],
@@ -193,7 +288,7 @@ class Comm:
     def scatter(
         self,
         array: _A | None = ...,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[False] = ...,
@@ -203,7 +298,7 @@ class Comm:
     def scatter(
         self,
         array: _A | None = ...,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[True],
@@ -230,6 +325,26 @@ class Comm:
     @overload
     def scan(
         self,
+        array: bool,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[False] = ...,
+        timeout: float | None = ...,
+    ) -> int: ...
+    @overload
+    def scan(
+        self,
+        array: bool,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[True],
+        timeout: float | None = ...,
+    ) -> Work[int]: ...
+    @overload
+    def scan(
+        self,
         array: _A,
         op: _Op = ...,
         *,
@@ -247,6 +362,26 @@ class Comm:
         async_op: Literal[True],
         timeout: float | None = ...,
     ) -> Work[_A]: ...
+    @overload
+    def exscan(
+        self,
+        array: bool,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[False] = ...,
+        timeout: float | None = ...,
+    ) -> int | None: ...
+    @overload
+    def exscan(
+        self,
+        array: bool,
+        op: _Op = ...,
+        *,
+        out: None = ...,
+        async_op: Literal[True],
+        timeout: float | None = ...,
+    ) -> Work[int | None]: ...
     @overload
     def exscan(
         self,
@@ -275,17 +410,27 @@ class Comm:
         self, array: _A, *, out: _A | None = ..., timeout: float | None = ...
     ) -> _A: ...
     def gather_v(
-        self, array: _A, root: int = ..., *, out: _A | None = ..., timeout: float | None = ...
+        self,
+        array: _A,
+        root: SupportsIndex = ...,
+        *,
+        out: _A | None = ...,
+        timeout: float | None = ...,
     ) -> _A | None: ...
     @overload
     def scatter_v(
-        self, arrays: None = ..., root: int = ..., *, out: object = ..., timeout: float | None = ...
+        self,
+        arrays: None = ...,
+        root: SupportsIndex = ...,
+        *,
+        out: object = ...,
+        timeout: float | None = ...,
     ) -> Any: ...
     @overload
     def scatter_v(
         self,
         arrays: list[_A] | tuple[_A, ...] | None,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         timeout: float | None = ...,
@@ -294,7 +439,7 @@ class Comm:
     def scatter_v(
         self,
         arrays: _A | None,
-        root: int = ...,
+        root: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         timeout: float | None = ...,
@@ -302,30 +447,34 @@ class Comm:
     def all_to_all_v(self, arrays: Iterable[_A], *, timeout: float | None = ...) -> list[_A]: ...
     @overload
     def broadcast_object(
-        self, obj: None = ..., root: int = ..., *, timeout: float | None = ...
+        self, obj: None = ..., root: SupportsIndex = ..., *, timeout: float | None = ...
     ) -> Any: ...
     @overload
     def broadcast_object(
-        self, obj: _A | None, root: int = ..., *, timeout: float | None = ...
+        self, obj: _A | None, root: SupportsIndex = ..., *, timeout: float | None = ...
     ) -> _A: ...
     def all_gather_object(self, obj: _A, *, timeout: float | None = ...) -> list[_A]: ...
     def gather_object(
-        self, obj: _A, root: int = ..., *, timeout: float | None = ...
+        self, obj: _A, root: SupportsIndex = ..., *, timeout: float | None = ...
     ) -> list[_A] | None: ...
     @overload
     def scatter_object(
-        self, objects: None = ..., root: int = ..., *, timeout: float | None = ...
+        self, objects: None = ..., root: SupportsIndex = ..., *, timeout: float | None = ...
     ) -> Any: ...
     @overload
     def scatter_object(
-        self, objects: Iterable[_A] | None, root: int = ..., *, timeout: float | None = ...
+        self,
+        objects: Iterable[_A] | None,
+        root: SupportsIndex = ...,
+        *,
+        timeout: float | None = ...,
     ) -> _A: ...
     @overload
     def send_object(
         self,
         obj: object,
-        peer: int,
-        tag: int = ...,
+        peer: SupportsIndex,
+        tag: SupportsIndex = ...,
         *,
         async_op: Literal[False] = ...,
         timeout: float | None = ...,
@@ -334,8 +483,8 @@ class Comm:
     def send_object(
         self,
         obj: object,
-        peer: int,
-        tag: int = ...,
+        peer: SupportsIndex,
+        tag: SupportsIndex = ...,
         *,
         async_op: Literal[True],
         timeout: float | None = ...,
@@ -343,8 +492,8 @@ class Comm:
     @overload
     def recv_object(
         self,
-        peer: int = ...,
-        tag: int = ...,
+        peer: SupportsIndex = ...,
+        tag: SupportsIndex = ...,
         *,
         return_source: Literal[False] = ...,
         timeout: float | None = ...,
@@ -352,8 +501,8 @@ class Comm:
     @overload
     def recv_object(
         self,
-        peer: int = ...,
-        tag: int = ...,
+        peer: SupportsIndex = ...,
+        tag: SupportsIndex = ...,
         *,
         return_source: Literal[True],
         timeout: float | None = ...,
@@ -362,8 +511,8 @@ class Comm:
     def send(
         self,
         array: object,
-        peer: int,
-        tag: int = ...,
+        peer: SupportsIndex,
+        tag: SupportsIndex = ...,
         *,
         async_op: Literal[False] = ...,
         timeout: float | None = ...,
@@ -372,8 +521,8 @@ class Comm:
     def send(
         self,
         array: object,
-        peer: int,
-        tag: int = ...,
+        peer: SupportsIndex,
+        tag: SupportsIndex = ...,
         *,
         async_op: Literal[True],
         timeout: float | None = ...,
@@ -382,8 +531,8 @@ class Comm:
     def recv(
         self,
         array: _A,
-        peer: int = ...,
-        tag: int = ...,
+        peer: SupportsIndex = ...,
+        tag: SupportsIndex = ...,
         *,
         async_op: Literal[False] = ...,
         timeout: float | None = ...,
@@ -392,8 +541,8 @@ class Comm:
     def recv(
         self,
         array: _A,
-        peer: int = ...,
-        tag: int = ...,
+        peer: SupportsIndex = ...,
+        tag: SupportsIndex = ...,
         *,
         async_op: Literal[True],
         timeout: float | None = ...,
@@ -402,53 +551,53 @@ class Comm:
     def sendrecv(
         self,
         array: _A,
-        dest: int | None,
-        source: int = ...,
-        tag: int = ...,
+        dest: SupportsIndex | None,
+        source: SupportsIndex = ...,
+        tag: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[False] = ...,
         timeout: float | None = ...,
-        recv_tag: int | None = ...,
+        recv_tag: SupportsIndex | None = ...,
     ) -> _A: ...
     @overload
     def sendrecv(
         self,
         array: _A,
-        dest: int | None,
-        source: int = ...,
-        tag: int = ...,
+        dest: SupportsIndex | None,
+        source: SupportsIndex = ...,
+        tag: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[True],
         timeout: float | None = ...,
-        recv_tag: int | None = ...,
+        recv_tag: SupportsIndex | None = ...,
     ) -> Work[_A]: ...
     @overload
     def sendrecv(
         self,
         array: _A,
-        dest: int | None,
-        source: int | None,
-        tag: int = ...,
+        dest: SupportsIndex | None,
+        source: SupportsIndex | None,
+        tag: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[False] = ...,
         timeout: float | None = ...,
-        recv_tag: int | None = ...,
+        recv_tag: SupportsIndex | None = ...,
     ) -> _A | None: ...
     @overload
     def sendrecv(
         self,
         array: _A,
-        dest: int | None,
-        source: int | None,
-        tag: int = ...,
+        dest: SupportsIndex | None,
+        source: SupportsIndex | None,
+        tag: SupportsIndex = ...,
         *,
         out: _A | None = ...,
         async_op: Literal[True],
         timeout: float | None = ...,
-        recv_tag: int | None = ...,
+        recv_tag: SupportsIndex | None = ...,
     ) -> Work[_A | None]: ...
     def stats(self) -> Stats: ...
     def split(self, color: int, key: int = ...) -> Comm | None: ...
