@@ -3,10 +3,13 @@
 
 import array
 import ast
+import contextlib
 import ctypes
 import gc
 import inspect
+import itertools
 import os
+import re
 import subprocess
 import sys
 import threading
@@ -15,6 +18,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from numpy.lib.stride_tricks import as_strided
 from ranks import LIMIT_S, ctrl_c, run, say, wait_for, wait_until, when_blocked
 
 import hocket
@@ -22,6 +26,8 @@ from hocket import _stats
 
 X, MASKED, POINTERS = np.ones(4), np.ma.array([1.0, 2.0], mask=[0, 1]), np.array([None, 1])
 RECORDS = np.zeros(1, "i4,O")
+REPEATED, WINDOWS = as_strided(X, (4,), (0,)), as_strided(X, (2, 2), (8, 8))
+FRAME = type("DataFrame", (), {"to_numpy": None})()
 WRONG_CALLS = {
     "all_reduce: array is a masked array": lambda c: c.all_reduce(MASKED),
     "all_gather: out is a masked array": lambda c: c.all_gather(1.0, out=MASKED),
@@ -38,11 +44,18 @@ WRONG_CALLS = {
     "all_reduce: out: float is not writable": lambda c: c.all_reduce(1.0, out=2.0),
     "all_to_all: out .* same dtype": lambda c: c.all_to_all(X.view("m8[s]"), out=X.view("m8[D]")),
     "all_to_all: array has 3 rows.*_v": lambda c: c.all_to_all(X[:3]),
+    "all_to_all: array has no first axis": lambda c: c.all_to_all(np.array(1.0)),
+    "all_reduce: out has strides that overlap": lambda c: c.all_reduce(X, out=REPEATED),
+    "recv: array has strides that overlap": lambda c: c.recv(WINDOWS),
+    "all_reduce: array and out overlap.*copy": lambda c: c.all_reduce(X[:3], out=X[1:]),
+    "all_gather: array: DataFrame .*to_numpy": lambda c: c.all_gather(FRAME),
+    "send: peer is None, which only sendrecv": lambda c: c.send(X, None),
     "all_gather_v: array has no first axis": lambda c: c.all_gather_v(1.0),
     "all_to_all_v: arrays is no list of 2": lambda c: c.all_to_all_v([X]),
     "all_to_all_v: an entry of arrays: str is no": lambda c: c.all_to_all_v([X, "x"]),
-    "scatter_v: arrays: NoneType is no array": lambda c: c.scatter_v(None, c.rank),
-    "scatter_object: objects is no list of 2": lambda c: c.scatter_object(None, c.rank),
+    r"all_to_all_v: arrays.0. is f64.n., but .* i64": lambda c: c.all_to_all_v([X, X.view("i8")]),
+    "scatter_v: .*arrays: NoneType is no array": lambda c: c.scatter_v(None),
+    "scatter_object: .*objects is no list of 2": lambda c: c.scatter_object(None),
     "gather_object: root 2 is not a rank": lambda c: c.gather_object(0, 2),
     "send_object: an argument .* tag is": lambda c: c.send_object(0, 0, 2**31),
     "sendrecv: source 2 is not a rank": lambda c: c.sendrecv(X, 0, 2),
@@ -215,6 +228,127 @@ def interrupted_between_steps(rank, _ranks, place):
             comm.all_gather_v(X)
 
 
+def unfinished_wait_all(*_):
+    with hocket.init() as comm:
+        works = [comm.recv(np.zeros(4), 0, tag, async_op=True) for tag in range(2)]
+        comm.send(X, 0)
+        with pytest.raises(hocket.WaitExpired):
+            hocket.wait_all(works, 0.01)
+        assert hocket.wait_any(works, 0) == 0
+        works[0] = comm.barrier(async_op=True)
+        wait_for(works[0].test)
+        comm.abort()
+        with pytest.raises(hocket.Aborted):
+            hocket.wait_all(works)
+        assert hocket.wait_any(works) == 0
+        with pytest.raises(hocket.Invalid, match=r"wait_all: works\[0\] is no Work"):
+            hocket.wait_all([None])
+
+
+def results(*_):
+    with hocket.init() as comm:
+        good, bad = (comm.recv(np.zeros(4), 0, tag, async_op=True) for tag in range(2))
+        assert isinstance(good, hocket.Work) and not isinstance(X, hocket.Work)
+        with pytest.raises(hocket.Invalid, match=r"rank 0: Work.result: .* call wait\(\)"):
+            _ = good.result
+        comm.send(X, 0)
+        assert good.wait() is good.result
+        comm.abort()
+        wait_for(bad.test)
+        with pytest.raises(hocket.Aborted):
+            _ = bad.result
+
+
+UNLIKE = [("M8[s]", "M8[ns]"), ("U1", "U2"), ("f4,i4", "i4,f4"), (">f8", ">i8"), ("S8", "u1")]
+
+
+def unlike_dtypes(rank, _ranks, _place):
+    """The arrays have the same size in bytes. Only a receiver is sure to notice."""
+    calls = [
+        lambda c, x: c.all_gather(x),
+        lambda c, x: c.all_to_all(x),
+        lambda c, x: c.broadcast(x, 1),
+        lambda c, x: c.gather(x),
+        lambda c, x: c.scatter(np.concatenate([x, x], dtype=x.dtype), 1, out=x),
+        lambda c, x: c.all_gather_v(x),
+        lambda c, x: c.gather_v(x),
+        lambda c, x: c.scatter_v([x, x], 1, out=x.copy()),
+        lambda c, x: c.all_to_all_v([x, x]),
+        lambda c, x: c.send(x, 0) if rank else c.recv(x),
+        lambda c, x: c.send(x, 0) if rank else hocket.wait_all([c.recv(x, async_op=True)]),
+        lambda c, x: c.sendrecv(x, *[(None, 1), (0, None)][rank]),
+    ]
+    with hocket.init() as world:
+        for pair, call in itertools.product(UNLIKE, calls):
+            x = np.zeros(16, "u1").view(pair[rank])
+            with world.dup() as comm:
+                if rank:
+                    with contextlib.suppress(hocket.Mismatch, hocket.Aborted):
+                        call(comm, x)
+                else:
+                    with pytest.raises(hocket.Mismatch, match="use the same dtype") as error:
+                        call(comm, x)
+                    assert str(x.dtype) in str(error.value) and "rank 1" in str(error.value)
+                world.barrier()
+
+
+def like_dtypes(rank, _ranks, _place):
+    with hocket.init() as comm:
+        x = np.arange(8).view("i4,f4")
+        for a in x, x[::2], x[:0], x.view(np.recarray) if rank else x:
+            assert (comm.sendrecv(a, 1 - rank) == a).all() and (comm.all_gather(a) == a).all()
+        assert comm.sendrecv(memoryview(x), 1 - rank) == x.tobytes()
+        assert comm.all_reduce(np.ones([(2, 3), (3, 2)][rank])).sum() == 12
+
+
+def unlike_rows(rank, _ranks, _place):
+    cases = {
+        ("f64[n, 2, 3]", "f64[n, 3, 2]"): (np.ones((1, 2, 3)), np.ones((1, 3, 2))),
+        ("complex128[n]", "f64[n]"): (np.ones(1, "c16"), np.ones(2)),
+    }
+    with hocket.init() as comm:
+        for (texts, pair), is_list in itertools.product(cases.items(), (False, True)):
+            text = f"passes {texts[rank]}, but rank {1 - rank} passes {texts[1 - rank]}"
+            with pytest.raises(hocket.Mismatch, match=re.escape(text)):
+                comm.all_to_all_v([pair[rank]] * 2) if is_list else comm.all_gather_v(pair[rank])
+
+
+def wrong_on_one_rank(rank, _ranks, _place):
+    lock, big = threading.Lock(), np.ones(2000)
+    obj, x = (lock, MASKED) if rank == 1 else (big, X)
+    with hocket.init() as comm:
+        for error, call, notified in [
+            (TypeError, lambda: comm.all_gather_object(obj), (0, 2)),
+            (TypeError, lambda: comm.gather_object(obj), (0,)),
+            (TypeError, lambda: comm.broadcast_object(obj, 1), (0, 2)),
+            (TypeError, lambda: comm.scatter_object([big, big, lock], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.scatter_object([big], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.scatter_v([X], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.scatter_v([X, X, x], 1), (0, 2)),
+            (hocket.Invalid, lambda: comm.all_gather_v(x), (0, 2)),
+            (hocket.Invalid, lambda: comm.all_to_all_v([X] * (3 - rank % 2)), (0, 2)),
+        ]:
+            if rank == 1:
+                with pytest.raises(error, match="pickle|no list|masked"):
+                    call()
+            elif rank in notified:
+                with pytest.raises(hocket.Invalid, match="rank 1 could not send its argument"):
+                    call()
+            else:
+                call()
+            assert comm.all_gather_object(rank) == [0, 1, 2]
+        with pytest.raises((hocket.Invalid, hocket.Aborted)):
+            comm.gather_v(x), comm.barrier()
+
+
+def two_views(rank, _ranks, _place):
+    with hocket.init() as comm:
+        x = np.full(2, rank)
+        assert comm.all_to_all(x[:], out=x[:]).tolist() == [0, 1]
+        x = np.arange(1e6)
+        assert (comm.sendrecv(x[:-1000], 1 - rank, out=x[1000:]) == np.arange(999000)).all()
+
+
 def leaks(rank, _ranks, _place):
     x, big, peer = np.ones(4), np.ones(2000), 1 - rank
     view, text = memoryview(bytearray(8)), "x" * 300
@@ -285,6 +419,13 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (destroyed_during_calls, 1),
         (interrupted_waits, 1),
         (interrupted_between_steps, 2),
+        (unfinished_wait_all, 1),
+        (results, 1),
+        (unlike_dtypes, 2),
+        (like_dtypes, 2),
+        (unlike_rows, 2),
+        (wrong_on_one_rank, 3),
+        (two_views, 2),
         (leaks, 2),
         (statistics, 2),
     ],

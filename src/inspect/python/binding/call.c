@@ -45,6 +45,9 @@ bool hki_py_read_int(const hki_py_call *c, hki_py_parameter p, int *value)
 bool hki_py_read_rank(const hki_py_call *c, hki_py_parameter p, int lowest, int *rank)
 {
     if (!c->arguments[p]) return true;
+    if (c->arguments[p] == hki_py.none)
+        return HKI_PY_INVALID(c->context, "%s is None, which only sendrecv accepts: pass a rank",
+                              hki_py_parameter_names[p]);
     if (!hki_py_read_int(c, p, rank)) return false;
     return (*rank >= lowest && *rank < c->queue->ranks) ||
            HKI_PY_INVALID(c->context, "%s %d is not a rank of this communicator (0 to %d)",
@@ -111,7 +114,7 @@ static bool read_op(prepared_call *c, hki_py_array *in)
 
 /* ---- Buffers */
 
-enum { READS = 1, WRITES = 2, COPIES = 4 };
+enum { READS = 1, WRITES = 2, COPIES = 4, LABELED = 8 };
 
 static bool describe(prepared_call *c, int operand, hki_py_parameter p, bool is_written,
                      hki_py_array *a)
@@ -121,14 +124,40 @@ static bool describe(prepared_call *c, int operand, hki_py_parameter p, bool is_
                            c->from->context, hki_py_parameter_names[p]);
 }
 
+/* The library sees elements of kind 'V' as bytes. So a collective has their hash as its tag, which
+ * ranks compare. The tag of a message selects the receive, so a label follows its data instead,
+ * except in the _v methods, which have compared the types. Returns LABELED or 0. */
+static int guard_type(prepared_call *c, int operand, hki_py_element e)
+{
+    if (HKI_LIKELY(e.kind != 'V')) return 0;
+    if (operand == HKI_PY_OUT || !c->work->opaque.bits) c->work->opaque = e;
+    if (c->from->operation >= HKI_PY_SEND)
+        return c->from->tag == HKI_PY_COLLECTIVE_TAG ? 0 : LABELED;
+    c->options.tag = e.hash;
+    c->call.options = &c->options;
+    return 0;
+}
+
+static size_t label_bytes(int access) { return access & LABELED ? sizeof(hki_py_label) : 0; }
+
+static bool place_label(hki_py_work *w, hki_py_element e, int access, void *at)
+{
+    hki_py_label label;
+    if (access & WRITES) return (w->label = at) != NULL;
+    return hki_py_label_of(e, &label) && memcpy(at, &label, sizeof label);
+}
+
 /* Sets *data to the array's memory, or to a staging buffer if the library cannot use that. */
 static bool locate(prepared_call *c, int operand, const hki_py_array *a, int access, void **data)
 {
     const size_t bytes = hki_py_bytes(a);
     c->bytes += bytes;
     *data = a->data;
-    if (HKI_LIKELY(a->is_dense && !(access & COPIES)) || !bytes) return true;
-    if (!(*data = hki_py_work_stage(c->work, operand, bytes))) return false;
+    if (HKI_LIKELY(a->is_dense && !(access & (COPIES | LABELED)))) return true;
+    if (!(*data = hki_py_work_stage(c->work, operand, bytes + label_bytes(access))) ||
+        (access & LABELED && !place_label(c->work, a->element, access, (char *)*data + bytes)))
+        return false;
+    if (!bytes) return true;
     hki_py_operand *o = &c->work->operands[operand];
     hki_strided_init(&o->staging->array, a->data, a->element.bytes, a->ndim, a->shape, a->strides);
     if (access & WRITES) o->copy_back_bytes = bytes;
@@ -141,8 +170,9 @@ static bool locate(prepared_call *c, int operand, const hki_py_array *a, int acc
 
 static bool set_input(prepared_call *c, const hki_py_array *in, int access)
 {
+    access |= guard_type(c, HKI_PY_IN, in->element);
     c->call.dtype = in->element.dtype;
-    c->call.count = hki_py_count(in->element, in->items);
+    c->call.count = hki_py_count(in->element, in->items) + label_bytes(access);
     return locate(c, HKI_PY_IN, in, READS | access, (void **)&c->call.send);
 }
 
@@ -152,9 +182,10 @@ static bool set_output(prepared_call *c, hki_py_parameter p)
     hki_py_array out;
     if (!describe(c, HKI_PY_OUT, p, true, &out)) return false;
     c->work->result = hki_py_ref(c->from->arguments[p]);
+    const int access = WRITES | guard_type(c, HKI_PY_OUT, out.element);
     c->call.dtype = out.element.dtype;
-    c->call.count = hki_py_count(out.element, out.items);
-    return locate(c, HKI_PY_OUT, &out, WRITES, &c->call.recv);
+    c->call.count = hki_py_count(out.element, out.items) + label_bytes(access);
+    return locate(c, HKI_PY_OUT, &out, access, &c->call.recv);
 }
 
 static const char *element_name(hki_py_element e)
@@ -202,7 +233,8 @@ static bool set_result(prepared_call *c, const hki_py_array *in)
     const bool is_checked = !given && hki_py_bytes(&out) == hki_py_bytes(in);
     const size_t count = hki_py_count(in->element, in->items);
     return (is_checked || check_size(c, P_OUT, &out, in->element, count)) &&
-           locate(c, HKI_PY_OUT, &out, WRITES, &c->call.recv);
+           locate(c, HKI_PY_OUT, &out, WRITES | guard_type(c, HKI_PY_OUT, in->element),
+                  &c->call.recv);
 }
 
 /* Gives `in` the shape of the result, and the call the count of one rank's block. */
@@ -215,11 +247,14 @@ static bool reshape(prepared_call *c, hki_py_array *in)
         in->items *= (size_t)ranks;
     }
     if (!IS_ONE_OF(operation, SPLITS)) return true;
-    if (!in->ndim || in->shape[0] % ranks)
+    if (!in->ndim)
+        return HKI_PY_INVALID(c->from->context,
+                              "array has no first axis: pass one or more dimensions");
+    if (in->shape[0] % ranks)
         return HKI_PY_INVALID(c->from->context,
                               "array has %zd rows, and is not split by %d ranks along its first "
                               "axis: pad it%s",
-                              in->ndim ? in->shape[0] : 0, ranks,
+                              in->shape[0], ranks,
                               c->call.op ? "" : ", or use the method whose name ends in _v");
     c->call.count /= (size_t)ranks;
     if (operation != HK_ALL_TO_ALL) {
@@ -265,7 +300,10 @@ static bool prepare_collective(prepared_call *c)
                              : 0) ||
         !reshape(c, &in) || (hki_py_optional(c->from, P_RESIDUAL) && !set_residual(c)))
         return false;
-    if (!in_place) return !has_result || set_result(c, &in);
+    if (!in_place && has_result && !set_result(c, &in)) return false;
+    if (operation == HK_ALL_TO_ALL && c->call.send == c->call.recv) /* two views of one array */
+        return locate(c, HKI_PY_IN, &in, READS | COPIES, (void **)&c->call.send);
+    if (!in_place) return true;
     c->call.recv = (void *)c->call.send;
     c->work->result = hki_py_ref(c->from->arguments[P_OUT]);
     return true;
@@ -298,9 +336,9 @@ static bool prepare_gather_v(prepared_call *c)
     size_t row_items = 1, rows = 0;
     for (int i = 1; i < in.ndim; i++)
         row_items *= (size_t)in.shape[i];
+    const hki_py_rows *each = (void *)hki_py.PyByteArray_AsString(c->from->arguments[P_OBJECTS]);
     for (int r = 0; r < c->from->queue->ranks; r++) {
-        void *item = hki_py.PyList_GetItem(c->from->arguments[P_OBJECTS], r);
-        const long length = item ? hki_py.PyLong_AsLong(item) : -1;
+        const int64_t length = each[r].count;
         if (length < 0 || (rows += (size_t)length) > PTRDIFF_MAX)
             return HKI_PY_INVALID(c->from->context,
                                   "rank %d has sent no length: make the same call", r);
@@ -341,9 +379,13 @@ static bool prepare_sendrecv(prepared_call *c)
         !describe(c, HKI_PY_IN, P_ARRAY, false, &in) ||
         (receives && !(has_out ? set_output(c, P_OUT) : set_result(c, &in))))
         return false;
-    c->recv_count = has_out ? c->call.count : hki_py_count(in.element, in.items);
+    const size_t out_count = c->call.count;
     c->recv_dtype = has_out ? c->call.dtype : in.element.dtype;
-    return set_input(c, &in, c->from->arguments[P_OUT] == c->from->arguments[P_ARRAY] ? COPIES : 0);
+    const uintptr_t from = (uintptr_t)in.data, to = (uintptr_t)c->call.recv;
+    const bool overlaps = from < to + c->bytes && to < from + hki_py_bytes(&in); /* bytes of out */
+    if (!set_input(c, &in, overlaps ? COPIES : 0)) return false;
+    c->recv_count = has_out ? out_count : c->call.count;
+    return true;
 }
 
 static hk_status send_list(prepared_call *c, hk_comm *comm)
@@ -519,6 +561,17 @@ void *hki_py_run_step(hki_py_call *outer, hki_py_call *step)
     void *result = hki_py_run(step);
     outer->has_issued |= step->has_issued;
     return result;
+}
+
+bool hki_py_defer_error(hki_py_call *c)
+{
+    if (hki_py.PyErr_ExceptionMatches(*hki_py.PyExc_KeyboardInterrupt)) {
+        c->has_issued = true;
+        return false;
+    }
+    hki_py_state.fetch_error(&c->error[0], &c->error[1], &c->error[2]);
+    hki_py_state.normalize_error(&c->error[0], &c->error[1], &c->error[2]);
+    return true;
 }
 
 bool hki_py_transfer(hki_py_call *outer, int operation, void *array, void *out, int peer, int tag)

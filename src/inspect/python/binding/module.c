@@ -2,6 +2,9 @@
  * Hands the binding's functions to Python, which loads this library with ctypes. */
 #include "inspect/python/binding/methods.h"
 #include "inspect/python/binding/work.h"
+#include "os/library.h"
+
+#include <dlfcn.h>
 
 #define HEADER_BYTES_WITH_GIL (2 * sizeof(void *))
 
@@ -20,14 +23,19 @@ HK_API void *hk_tool_python_binding(void *hooks)
         {"address", address, HKI_METH_O, NULL},
         {"method", hki_py_method_new, HKI_METH_VARARGS, NULL},
         {"queue", hki_py_queue_new, HKI_METH_VARARGS, NULL},
+        {"wait_all", hki_py_wait_all, HKI_METH_VARARGS, NULL},
         {"wait_any", hki_py_wait_any, HKI_METH_VARARGS, NULL}};
     if (!hki_python()) return NULL;
     hki_py = *hki_python();
     hki_py_runtime *s = &hki_py_state;
+    const hki_function more[] = {{&s->fetch_error, "PyErr_Fetch", false},
+                                 {&s->normalize_error, "PyErr_NormalizeException", false},
+                                 {&s->restore_error, "PyErr_Restore", false}};
+    if (!hki_library_functions(RTLD_DEFAULT, more, HKI_COUNT(more))) return NULL;
     s->hooks = hki_py_ref(hooks);
     void *constants = HKI_PY_HOOK("constants", NULL); /* kept for good */
-    if (!constants ||
-        !hki_py.PyArg_ParseTuple(constants, "OOn", &s->invalid, &s->unsupported, &s->header_bytes))
+    if (!constants || !hki_py.PyArg_ParseTuple(constants, "OOOn", &s->invalid, &s->unsupported,
+                                               &s->mismatch, &s->header_bytes))
         return NULL;
     if (s->header_bytes > HEADER_BYTES_WITH_GIL && hki_py.PyCriticalSection_Begin && !s->lock)
         s->lock = constants;

@@ -109,14 +109,31 @@ static void set_claim(hki_py_work *w, uint32_t claim)
 
 static bool describe_failure(hki_py_work *w)
 {
-    return (w->failure = ASK_HANDLE(w, "failure", "i", w->status)) != NULL;
+    void *error = ASK_HANDLE(w, "failure", "i", w->status);
+    return error && (w->failure = HKI_PY_HOOK("explain", "NL", error, w->opaque.bits));
+}
+
+/* A wrong type breaks the communicator, as it does for the types that the library knows. */
+static bool deliver_labeled(hki_py_work *w)
+{
+    hki_py_label sent;
+    memcpy(&sent, w->label, sizeof sent);
+    if (sent.element.bits == w->opaque.bits) return deliver(w);
+    sent.name[sizeof sent.name - 1] = 0;
+    hk_comm_abort(w->queue->comm);
+    w->status = HK_MISMATCH;
+    w->failure = HKI_PY_HOOK("wrong_dtype", "iiyL", w->queue->rank, w->source, sent.name,
+                             w->opaque.bits);
+    return w->failure != NULL;
 }
 
 bool hki_py_work_end(hki_py_work *w, hk_status status)
 {
     if (w->request) return set_claim(w, UNCLAIMED), true;
     w->status = status;
-    const bool is_settled = status ? describe_failure(w) : deliver(w);
+    const bool is_settled = status     ? describe_failure(w)
+                            : w->label ? deliver_labeled(w)
+                                       : deliver(w);
     if (!is_settled && !status) w->status = HK_NO_MEMORY;
     w->queue->interrupted -= w->is_collective;
     w->is_pending = false;
@@ -201,6 +218,8 @@ void hki_py_work_put(hki_py_work *w)
         clear_work(w);
         w->status = HK_OK;
         w->result_form = w->result_items = 0;
+        w->opaque.bits = 0;
+        w->label = NULL;
         w->issuer = 0;
         w->sends = w->is_collective = false;
         if (!q->spare) return (void)(q->spare = w);
@@ -294,21 +313,24 @@ static bool outlast(hki_py_work *w, uint64_t timeout_us)
 static void *outcome(hki_py_work *w, void *seconds)
 {
     if (HKI_UNLIKELY(w->is_pending)) return ASK_HANDLE(w, "expire", "(O)", seconds);
-    w->is_returned = true;
     if (HKI_LIKELY(!w->status)) return hki_py_ref(w->result ? w->result : hki_py.none);
     return w->failure || describe_failure(w) ? ASK_HANDLE(w, "fail", "(O)", w->failure) : NULL;
 }
 
+static bool block_on(hki_py_work *w, uint64_t timeout_us)
+{
+    w->waiter = hki_py.PyThread_get_thread_ident();
+    const bool is_intact = outlast(w, timeout_us);
+    w->waiter = 0;
+    return is_intact;
+}
+
 static void *wait_for(hki_py_work *w, void *seconds)
 {
-    if (w->is_pending) {
-        uint64_t timeout_us;
-        if (!hki_py_microseconds(seconds, &timeout_us)) return NULL;
-        w->waiter = hki_py.PyThread_get_thread_ident();
-        const bool is_intact = outlast(w, timeout_us);
-        w->waiter = 0;
-        if (!is_intact) return NULL;
-    }
+    uint64_t timeout_us;
+    if (w->is_pending && !(hki_py_microseconds(seconds, &timeout_us) && block_on(w, timeout_us)))
+        return NULL;
+    w->is_returned = !w->is_pending;
     return outcome(w, seconds);
 }
 
@@ -399,20 +421,52 @@ static int wait_any_step(void *arg, uint64_t limit_us)
     return find_finished(set);
 }
 
-static void *wait_any(work_set *set, void *seconds)
+/* Reads (works, seconds or None). Release set->tuple after a failure too. */
+static bool read_set(work_set *set, void *arguments, const char *call, void **seconds,
+                     uint64_t *timeout_us)
 {
-    uint64_t timeout_us;
+    void *works;
+    if (!hki_py.PyArg_ParseTuple(arguments, "OO", &works, seconds) ||
+        !(set->tuple = hki_py.PySequence_Tuple(works)))
+        return false;
+    set->n = hki_py.PyTuple_Size(set->tuple);
     for (ptrdiff_t i = 0; i < set->n; i++)
         if (hki_py_type(hki_py_object(work_at(set, i))) != work_type)
             return hki_py.PyErr_Format(
                 hki_py_state.invalid,
-                "wait_any: works[%zd] is no Work: pass results of calls with async_op=True", i);
-    if (!hki_py_microseconds(seconds, &timeout_us)) return NULL;
+                "%s: works[%zd] is no Work: pass results of calls with async_op=True", call, i);
+    return hki_py_microseconds(*seconds, timeout_us);
+}
+
+void *hki_py_wait_all(void *module, void *arguments)
+{
+    HKI_PY_GUARD;
+    work_set set = {0};
+    void *seconds = NULL;
+    uint64_t left_us = FOREVER;
+    void *results = read_set(&set, arguments, "wait_all", &seconds, &left_us) ? hki_py.PyList_New(0)
+                                                                              : NULL;
+    const uint64_t end_us = left_us == FOREVER ? FOREVER : hki_now_us() + left_us;
+    for (ptrdiff_t i = 0; results && i < set.n; i++) {
+        hki_py_work *w = work_at(&set, i);
+        if (end_us != FOREVER) left_us = end_us - hki_min(end_us, hki_now_us());
+        if ((w->is_pending && !block_on(w, left_us)) ||
+            !hki_py_append(results, outcome(w, seconds)))
+            hki_py_clear(&results);
+    }
+    for (ptrdiff_t i = 0; results && i < set.n; i++)
+        work_at(&set, i)->is_returned = true;
+    hki_py.Py_DecRef(set.tuple);
+    return results;
+}
+
+static void *wait_any(work_set *set, void *seconds, uint64_t timeout_us)
+{
     const int state = wait_in_slices(wait_any_step, set, timeout_us);
     if (state < 0) return note_interrupt(), NULL;
     if (!state) return ASK_HANDLE(work_at(set, 0), "expire", "(O)", seconds);
     if (set->found < 0) return hki_py_ref(hki_py.none);
-    void *result = outcome(work_at(set, set->found), seconds);
+    void *result = wait_for(work_at(set, set->found), seconds);
     hki_py.Py_DecRef(result);
     return result ? hki_py.PyLong_FromLongLong(set->found) : NULL;
 }
@@ -420,15 +474,15 @@ static void *wait_any(work_set *set, void *seconds)
 void *hki_py_wait_any(void *module, void *arguments)
 {
     HKI_PY_GUARD;
-    void *works, *seconds;
-    if (!hki_py.PyArg_ParseTuple(arguments, "OO", &works, &seconds)) return NULL;
-    work_set set = {.tuple = hki_py.PySequence_Tuple(works), .found = -1};
-    if (!set.tuple) return NULL;
-    set.n = hki_py.PyTuple_Size(set.tuple);
+    void *seconds;
+    uint64_t timeout_us = FOREVER;
+    work_set set = {.found = -1};
+    if (!read_set(&set, arguments, "wait_any", &seconds, &timeout_us))
+        return hki_py.Py_DecRef(set.tuple), NULL;
     hki_py_work *few[FEW_WORKS];
     const bool is_few = set.n <= FEW_WORKS;
     set.claimed = is_few ? few : hki_alloc_unset((size_t)set.n * sizeof(void *));
-    void *index = set.claimed ? wait_any(&set, seconds) : hki_py.PyErr_NoMemory();
+    void *index = set.claimed ? wait_any(&set, seconds, timeout_us) : hki_py.PyErr_NoMemory();
     if (!is_few) hki_free(set.claimed);
     hki_py.Py_DecRef(set.tuple);
     return index;
@@ -453,6 +507,17 @@ static void *work_test(void *self, void *unused)
     HKI_PY_GUARD;
     hki_py_work *w = hki_py_body(self);
     return poll_work(w) ? hki_py.PyBool_FromLong(!w->is_pending) : NULL;
+}
+
+static void *work_result(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    hki_py_work *w = hki_py_body(self);
+    if (!poll_work(w)) return NULL;
+    if (!w->is_pending) return outcome(w, hki_py.none);
+    hki_py_raise(hki_py_state.invalid, (hki_py_context){w->queue->rank, "Work.result"},
+                 "the operation has not finished: call wait()");
+    return NULL;
 }
 
 static void *work_outlast(void *self, void *seconds)
@@ -537,23 +602,24 @@ bool hki_py_work_init(void)
                                                  {0}};
     static hki_py_member work_members[] = {
         MEMBER("source", HKI_T_OBJECT, hki_py_work, source_object),
-        MEMBER("result", HKI_T_OBJECT, hki_py_work, result),
         MEMBER("sends", HKI_T_BOOL, hki_py_work, sends),
         MEMBER("is_collective", HKI_T_BOOL, hki_py_work, is_collective),
         MEMBER("issuer", HKI_T_ULONG, hki_py_work, issuer),
         MEMBER("waiter", HKI_T_ULONG, hki_py_work, waiter),
         {0}};
+    static const hki_py_property work_properties[] = {{.name = "result", .get = work_result}, {0}};
     static const hki_py_method queue_methods[] = {
         {"pending", queue_pending, HKI_METH_NOARGS, NULL},
         {"record_call_site", queue_record_call_site, HKI_METH_NOARGS, NULL},
         {"close", queue_close, HKI_METH_NOARGS, NULL},
         {0}};
     static hki_py_member queue_members[] = {MEMBER("spins", HKI_T_BOOL, hki_py_queue, spins), {0}};
+    static const hki_py_property no_properties[] = {{0}};
     if (!work_type)
         work_type = hki_py_new_type("hocket.Work", sizeof(hki_py_work), work_methods, work_members,
-                                    work_dealloc);
+                                    work_properties, work_dealloc);
     if (work_type && !queue_type)
         queue_type = hki_py_new_type("hocket.Queue", sizeof(hki_py_queue), queue_methods,
-                                     queue_members, queue_dealloc);
+                                     queue_members, no_properties, queue_dealloc);
     return queue_type != NULL;
 }

@@ -45,6 +45,8 @@ typedef struct hki_py_work {
     void *handle, *result, *failure, *source_object;
     hk_status status;
     int source;
+    hki_py_element opaque;   /* the call's element if that is of kind 'V'; else 0 */
+    const void *label;       /* the sender's hki_py_label, unaligned; NULL if none is expected */
     hki_py_form result_form; /* of a scalar result, which is built at the end */
     int result_items;        /* not 0: it is a list of so many */
     _Atomic uint32_t claim;
@@ -74,7 +76,8 @@ bool hki_py_work_begin(hki_py_work *);
 bool hki_py_work_end(hki_py_work *, hk_status);
 /* Returns the result, or raises the failure. Ctrl-C leaves the work pending. */
 void *hki_py_work_wait(hki_py_work *);
-/* Takes (works, seconds or None). */
+/* Both take (works, seconds or None). */
+void *hki_py_wait_all(void *module, void *arguments);
 void *hki_py_wait_any(void *module, void *arguments);
 
 /* Converts seconds, or None to UINT64_MAX. */
