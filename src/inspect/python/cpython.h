@@ -70,6 +70,9 @@ enum { HKI_TPFLAGS_DEFAULT = 1 << 18, HKI_PYBUF_RECORDS_RO = 0x1c };
     X(int, PyErr_CheckSignals, void)                                                               \
     X(void, PyErr_Clear, void)                                                                     \
     X(int, PyErr_ExceptionMatches, void *)                                                         \
+    X(void, PyErr_Fetch, void **, void **, void **)                                                \
+    X(void, PyErr_NormalizeException, void **, void **, void **)                                   \
+    X(void, PyErr_Restore, void *, void *, void *)                                                 \
     X(void *, PyErr_Format, void *, const char *, ...)                                             \
     X(void, PyErr_GetExcInfo, void **, void **, void **)                                           \
     X(int, PyErr_GivenExceptionMatches, void *, void *)                                            \

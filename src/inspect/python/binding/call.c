@@ -569,8 +569,8 @@ bool hki_py_defer_error(hki_py_call *c)
         c->has_issued = true;
         return false;
     }
-    hki_py_state.fetch_error(&c->error[0], &c->error[1], &c->error[2]);
-    hki_py_state.normalize_error(&c->error[0], &c->error[1], &c->error[2]);
+    hki_py.PyErr_Fetch(&c->error[0], &c->error[1], &c->error[2]);
+    hki_py.PyErr_NormalizeException(&c->error[0], &c->error[1], &c->error[2]);
     return true;
 }
 

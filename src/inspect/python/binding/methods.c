@@ -110,7 +110,7 @@ static void *call_method(const method_spec *spec, void *self, void *const *given
         hk_comm_abort(q->comm);
     if (HKI_LIKELY(!*error)) return result;
     hki_py.Py_DecRef(result);
-    hki_py_state.restore_error(error[0], error[1], error[2]);
+    hki_py.PyErr_Restore(error[0], error[1], error[2]);
     return NULL;
 }
 

@@ -2,9 +2,6 @@
  * Hands the binding's functions to Python, which loads this library with ctypes. */
 #include "inspect/python/binding/methods.h"
 #include "inspect/python/binding/work.h"
-#include "os/library.h"
-
-#include <dlfcn.h>
 
 #define HEADER_BYTES_WITH_GIL (2 * sizeof(void *))
 
@@ -28,10 +25,6 @@ HK_API void *hk_tool_python_binding(void *hooks)
     if (!hki_python()) return NULL;
     hki_py = *hki_python();
     hki_py_runtime *s = &hki_py_state;
-    const hki_function more[] = {{&s->fetch_error, "PyErr_Fetch", false},
-                                 {&s->normalize_error, "PyErr_NormalizeException", false},
-                                 {&s->restore_error, "PyErr_Restore", false}};
-    if (!hki_library_functions(RTLD_DEFAULT, more, HKI_COUNT(more))) return NULL;
     s->hooks = hki_py_ref(hooks);
     void *constants = HKI_PY_HOOK("constants", NULL); /* kept for good */
     if (!constants || !hki_py.PyArg_ParseTuple(constants, "OOOn", &s->invalid, &s->unsupported,

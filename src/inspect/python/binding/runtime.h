@@ -16,8 +16,6 @@ typedef struct hki_py_runtime {
     void *hooks;
     void *invalid, *unsupported, *mismatch; /* hocket's exceptions */
     void *lock;                             /* NULL unless the interpreter is free-threaded */
-    void (*fetch_error)(void **, void **, void **), (*normalize_error)(void **, void **, void **);
-    void (*restore_error)(void *, void *, void *);
     size_t header_bytes; /* sizeof(PyObject) */
 } hki_py_runtime;
 
