@@ -232,7 +232,11 @@ bool hki_remote_reaches_all(hki_board *b)
     bool all = true;
     for (uint32_t r = 0; r < c->tcp.shape.ranks; r++) {
         const bool is_local = c->tcp.peers[r]->group == c->tcp.peers[c->tcp.shape.rank]->group;
-        if (is_local || b->ops->status(b, r, 0) & (HKI_HAS_ENDED | HKI_EXITS | HKI_IS_REFUSING))
+        /* A stopped process accepts the connection, and never completes its handshake. */
+        const bool is_lost = c->tcp.failed && c->told.status == HK_PEER_LOST &&
+                             r == c->told.culprit;
+        if (is_local || is_lost ||
+            b->ops->status(b, r, 0) & (HKI_HAS_ENDED | HKI_EXITS | HKI_IS_REFUSING))
             continue;
         all &= hki_link_takes_notes(hki_remote_dial(c, r)) || is_unreachable(c, r);
     }
