@@ -48,7 +48,7 @@ GLOO, MPI, INTEL = (Side(label, limit=LIMIT) for label in PEERS)
 def torch_workloads(place: str) -> Iterator[str]:
     """Between hosts there are fewer."""
     is_local, both = place == "shm", (SMALL, LARGE)
-    floats, integers = ("f32", "f16", "bf16", "f64"), ("i8", "u8", "i16", "i32", "i64")
+    floats, integers = ("f32", "f16", "bf16", "f64"), ("i8", "u8", "i32", "i64")
     pairs = [(kind, "sum") for kind in (*floats, *integers, "bool", "c64", "c128")]
     pairs += product(floats, ("avg", "min", "max", "product", "premul"))
     pairs += product(("i8", "i32", "i64"), ("avg", "min", "max", "product", "bxor"))

@@ -7,6 +7,14 @@
 #define WIDE_TILE 256
 #define CONFLICT_BYTES 512 /* lines at multiples of this stride share few sets of the cache */
 
+typedef uint32_t u32x4 __attribute__((vector_size(16)));
+/* Interleaves two elements of each vector, from index `i` on. */
+#ifdef __clang__
+#define ZIP(a, b, i) __builtin_shufflevector(a, b, (i), (i) + 4, (i) + 1, (i) + 5)
+#else
+#define ZIP(a, b, i) __builtin_shuffle(a, b, (u32x4){(i), (i) + 4, (i) + 1, (i) + 5})
+#endif
+
 void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
                       const ptrdiff_t *shape, const ptrdiff_t *strides)
 {
@@ -52,18 +60,46 @@ static HKI_INLINED void copy_runs(uint8_t *to, ptrdiff_t to_stride, const uint8_
         memcpy(to + i * to_stride, from + i * from_stride, bytes);
 }
 
+/* Transposes 4 by 4 items of 4 bytes. */
+static HKI_INLINED void transpose_square(uint8_t *to, ptrdiff_t to_stride, const uint8_t *from,
+                                         ptrdiff_t from_stride)
+{
+    u32x4 a, b, c, d;
+    memcpy(&a, from, sizeof a);
+    memcpy(&b, from + from_stride, sizeof b);
+    memcpy(&c, from + 2 * from_stride, sizeof c);
+    memcpy(&d, from + 3 * from_stride, sizeof d);
+    const u32x4 e = ZIP(a, c, 0), f = ZIP(b, d, 0), g = ZIP(a, c, 2), h = ZIP(b, d, 2);
+    a = ZIP(e, f, 0), b = ZIP(e, f, 2), c = ZIP(g, h, 0), d = ZIP(g, h, 2);
+    memcpy(to, &a, sizeof a);
+    memcpy(to + to_stride, &b, sizeof b);
+    memcpy(to + 2 * to_stride, &c, sizeof c);
+    memcpy(to + 3 * to_stride, &d, sizeof d);
+}
+
 static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t *dense,
                                    bool to_dense, size_t bytes)
 {
     const hki_axis x = s->axes[0], y = s->axes[1];
     const bool transposes = y.length > 1 && labs(y.stride) < labs(x.stride);
     const ptrdiff_t width = !transposes ? x.length : x.stride % CONFLICT_BYTES ? WIDE_TILE : TILE;
+    const bool has_squares = bytes == 4 && y.stride == 4 && x.length >= TILE;
+    const ptrdiff_t rows_in_squares = has_squares ? y.length / 4 * 4 : 0;
     for (ptrdiff_t top = 0; top < y.length; top += TILE)
         for (ptrdiff_t left = 0; left < x.length; left += width)
             for (ptrdiff_t row = top; row < top + TILE && row < y.length; row++) {
                 uint8_t *a = data + row * y.stride + left * x.stride;
                 uint8_t *b = dense + row * y.dense_stride + left * x.dense_stride;
-                const ptrdiff_t n = x.length - left < width ? x.length - left : width;
+                ptrdiff_t n = x.length - left < width ? x.length - left : width;
+                const ptrdiff_t squares = row < rows_in_squares ? n / 4 : 0;
+                for (ptrdiff_t i = 0; i < squares && row % 4 == 0; i++) /* with the next 3 rows */
+                    if (to_dense)
+                        transpose_square(b + 16 * i, y.dense_stride, a + 4 * i * x.stride,
+                                         x.stride);
+                    else
+                        transpose_square(a + 4 * i * x.stride, x.stride, b + 16 * i,
+                                         y.dense_stride);
+                a += 4 * squares * x.stride, b += 16 * squares, n -= 4 * squares;
                 if (to_dense)
                     copy_runs(b, x.dense_stride, a, x.stride, n, bytes);
                 else

@@ -134,6 +134,17 @@ def other_arrays(rank, _ranks, _place):
         assert comm.all_to_all_v([b"", b"x" * (rank + 1)]) == [[b"", b""], [b"x", b"xx"]][rank]
 
 
+def transposed_arrays(*_):
+    """The lengths leave every remainder of the tiles and of the squares in them."""
+    lengths = 1, 3, 4, 32, 33, 34, 35, 128, 261
+    with hocket.init() as comm:
+        for rows, columns, kind in itertools.product(lengths, lengths, ["i2", "i4", "i8"]):
+            x = np.arange(2 * rows * columns).astype(kind).reshape(2, rows, columns)
+            memory = np.zeros((2, rows + 1, columns + 1), kind)
+            comm.all_reduce(x[:, ::-1].swapaxes(1, 2), out=memory[:, :-1, :-1].swapaxes(1, 2))
+            assert (memory == np.pad(x[:, ::-1], [(0, 0), (0, 1), (0, 1)])).all()
+
+
 def large_arrays_in_objects(rank, _ranks, _place):
     x = np.ones((1000, 1000), order="F")
     with hocket.init() as comm:
@@ -413,6 +424,7 @@ def bound_to_one_cpu(rank, _ranks, _place, cpus):
         (unequal_rows, 2),
         (array_for_an_object, 1),
         (other_arrays, 2),
+        (transposed_arrays, 1),
         (large_arrays_in_objects, 2),
         (threads_that_receive_objects, 2),
         (threads_that_share_a_work, 1),
