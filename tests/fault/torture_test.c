@@ -163,17 +163,30 @@ static hk_status destroy_three(hk_status status)
 
 static hk_status create_three(void) { return destroy_three(hk_comm_create_local(comms, 3)); }
 
-static hk_status create_three_tcp(void)
+static hk_status create_over_tcp(void)
 {
     hk_config config = HK_CONFIG_INIT;
     config.transport = "tcp";
-    return destroy_three(hk_comm_create_local_config(comms, 3, &config));
+    return hk_comm_create_local_config(comms, 3, &config);
 }
+
+static hk_status create_three_tcp(void)
+{
+    const hk_status status = create_over_tcp();
+    disarm();
+    return destroy_three(status);
+}
+
+static void three_ranks_tcp(void) { assert_int_equal(create_over_tcp(), HK_OK); }
+
+/* A rank that leaves alone connects to say goodbye. It must end well without memory for that. */
+static hk_status leave_alone(void) { return destroy_three(HK_OK); }
 
 static void test_create_local(void **state)
 {
     torture(&(scene){"hk_comm_create_local", NULL, create_three, NULL, HK_NO_MEMORY});
     torture(&(scene){"hk_comm_create_local, tcp", NULL, create_three_tcp, NULL, HK_SYSTEM});
+    torture(&(scene){"hk_comm_destroy, tcp", three_ranks_tcp, leave_alone, NULL, HK_OK});
 }
 
 /* status, or that the results are not the values. */

@@ -16,7 +16,7 @@ typedef struct hki_py_runtime {
     void *hooks;
     void *invalid, *unsupported, *mismatch; /* hocket's exceptions */
     void *lock;                             /* NULL unless the interpreter is free-threaded */
-    size_t header_bytes; /* sizeof(PyObject) */
+    size_t header_bytes;                    /* sizeof(PyObject) */
 } hki_py_runtime;
 
 extern hki_cpython hki_py;
