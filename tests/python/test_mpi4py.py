@@ -23,6 +23,7 @@ def mpi4py(build):
         pytest.skip(f"needs mpi4py: {reason}")
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("transport", ["shm", "tcp"])
 def test_results_equal_those_of_mpi4py(mpi4py, transport):
     variables = {"PYTHONPATH": f"{os.environ['PYTHONPATH']}:{mpi4py}", "MPI4PY_MPIABI": "openmpi"}

@@ -124,6 +124,7 @@ def check_crossings(comm, sites, sums=True):
         assert 0.9 < share < 1.1, (name, share)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("layout", "placement", "way", "threads"),
@@ -156,6 +157,7 @@ def test_a_gap_in_the_round_trips_shows_the_sites(way):
     output_of(variables_of("ababba", way), work, emulated=True)
 
 
+@pytest.mark.slow
 @isolated
 def test_subgroups_and_recovery_keep_the_sites():
     def work(comm):

@@ -174,6 +174,7 @@ def everything(rank, ranks, place, backend, name, hosts):
     launcher.stop()
 
 
+@pytest.mark.slow(after=3)
 @both_backends
 @pytest.mark.parametrize("name, hosts", [("hocket", 1), ("gloo", 1), ("gloo", 2)])
 def test_results_and_copies(tmp_path, backend, name, hosts):

@@ -31,6 +31,7 @@ def programs(ranks):
     return sample(drawn, 8, "programs")
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("ranks", JOBS)
 def test_whatever_ends_on_gloo_ends_in_its_place(ranks):
     campaign = Campaign(["python"] if PYTHON_ONLY else BACKENDS)

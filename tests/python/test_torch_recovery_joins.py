@@ -170,6 +170,7 @@ def drifting(rank, ranks, place):
     file_barrier(rank, range(ranks), place + ".ended")
 
 
+@pytest.mark.slow
 def test_a_difference_is_repaired_once(tmp_path):
     run(3, tmp_path, drifting)
 

@@ -74,6 +74,7 @@ def leaving(rank, ranks, place, notices, kind):
     return steps, outcome
 
 
+@pytest.mark.slow(after=2)
 @pytest.mark.parametrize(
     "notices, kind, counts",
     [

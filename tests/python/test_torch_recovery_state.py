@@ -386,6 +386,7 @@ def fine_tuning(rank, processes, place, port, ranks):
     return weights(model)
 
 
+@pytest.mark.slow
 def test_schedulers_unfrozen_layers_and_evaluation_follow_the_ranks(tmp_path):
     tmp_path.chmod(0o700)
     (expected,) = run(1, tmp_path, fine_tuning, reserved_port(), 1)

@@ -164,6 +164,7 @@ def measuring(rank, ranks, place, receivers):
     assert allocated < state_bytes / 100 and resident < state_bytes / 3, (allocated, resident)
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("receivers", [(1,), (1, 2)])
 def test_no_rank_holds_another_copy(tmp_path, receivers):
     run(2 + len(receivers), tmp_path, measuring, receivers)
