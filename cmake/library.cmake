@@ -6,7 +6,8 @@ set(gen ${PROJECT_BINARY_DIR}/gen)
 set(GENERATED ${gen}/hki_isas.c ${gen}/hki_algos.c ${gen}/hki_codecs.c ${gen}/hki_transports.c)
 # Payload code is worth the vectorizer; each instruction set is one file compiled for it.
 file(GLOB KERN_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/kern/*.c
-     ${PROJECT_SOURCE_DIR}/src/codec/*.c ${PROJECT_SOURCE_DIR}/src/train/local_sgd.c)
+     ${PROJECT_SOURCE_DIR}/src/codec/*.c ${PROJECT_SOURCE_DIR}/src/train/local_sgd.c
+     ${PROJECT_SOURCE_DIR}/src/train/factors.c)
 # To track their variables for a debugger would take a quarter of their compile time.
 set(vectorize -fno-var-tracking)
 if(NOT HOCKET_SANITIZE) # whose checks keep loops from being vectorized

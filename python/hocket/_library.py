@@ -148,6 +148,8 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_host_of": (c_int, [_P, c_int]),
     "hk_tool_site_of": (ctypes.c_uint32, [_P, c_int, _P]),
     "hk_tool_codec": (c_char_p, [_P, c_char_p, c_char_p, _P]),
+    "hk_tool_factor_orthonormalize": (None, [_P, _N, _N]),
+    "hk_tool_factor_round": (None, [_P, _N, _N]),
     "hk_tool_replacement_init": (None, [_P, ctypes.c_bool, _I, _P, _P, _N]),
     "hk_tool_replacement_step": (None, [_P, ctypes.c_bool, _P, _P, _P, _N]),
     "hk_tool_replacement_next_interval": (None, [_P]),

@@ -211,10 +211,11 @@ static const hki_setting table[] = {
      .default_value = "off", .on = "on", .off = "off",
      .help = "Speeds up PyTorch's training steps on CPUs. Results change only by rounding. Ranks "
              "that differ get a warning."},
-    {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "fp8", "int8", "bf16"), .default_value = "off",
-     .off = "off", .must_agree = true,
+    {"HOCKET_GRADIENT_WIRE", CHOICE("off", "auto", "fp8", "int8", "bf16", "lowrank"),
+     .syntax = "off, auto, fp8, int8, bf16, lowrank, or lowrank:RANK with a RANK from 1 to 256",
+     .default_value = "off", .off = "off", .must_agree = true,
      .help = "Lossy compression of the gradients of DDP, FSDP2 and HSDP between hosts. auto is "
-             "fp8 on slow links."},
+             "fp8 on slow links. lowrank is PowerSGD for DDP, and fp8 for the others."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
      .must_agree = true,
      .help = "JAX's collectives between CPU devices use hocket. force skips the self-test "

@@ -9,6 +9,7 @@ make different calls, which raises Mismatch.
 from __future__ import annotations
 
 import atexit
+import contextlib
 import ctypes
 import functools
 import math
@@ -29,8 +30,10 @@ from ..backend._group import _backend_for
 from ..extension._build_lock import report
 from ..optimization import _fsdp_distributed
 from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
+from ._low_rank import CODEC, LowRank, overlapping_buckets
+from ._power_sgd import MAX_RANK
 from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings
-from ._wire import shortens
+from ._wire import is_small, shortens
 
 VARIABLE = "HOCKET_GRADIENT_WIRE"
 _CPU = torch.device("cpu")
@@ -39,7 +42,9 @@ _FSDP_NEEDS: _patches.Needs = dict(
     [(_patches.PATCHES["fsdp_reductions"].names[0], ()), _patches.FRAMES["fsdp_gradients"][:2]]
 )
 
-_wire = "off"
+_setting = "off"  # the variable, in its canonical spelling
+_wire = "off"  # the codec, or "auto"
+_factor_rank: int | None = None  # with lowrank. 0: by each matrix's shape
 _reporting_pid = 0  # of rank 0, whose forked children stay silent
 _checks_underflow = False  # on rank 0, until it has warned
 _reported: set[str] = set()
@@ -49,7 +54,11 @@ _hooks = WeakTable()  # by reducer
 def _say(text: str) -> None:
     if _reporting_pid == os.getpid() and text not in _reported:
         _reported.add(text)
-        report(f"{VARIABLE}={_wire} {text}")
+        report(f"{VARIABLE}={_setting} {text}")
+
+
+def _say_lossy(what: str, form: str) -> None:
+    _say(f"compresses the gradients in {what} between hosts to {form}, which is lossy")
 
 
 def _decline(what: str, reason: str) -> None:
@@ -127,7 +136,7 @@ def _reduce(
     else:
         parts = fused(output, source, layout, codec, group.rank())
     if parts[0].wire == codec:
-        _say(f"compresses the gradients in {what} between hosts to {codec}, which is lossy")
+        _say_lossy(what, codec)
         _warn_of_underflow(output, source, layout)
     options = dist.AllreduceOptions()
     options.reduceOp = op
@@ -142,11 +151,12 @@ _DDP = "DDP's all_reduce"
 class _Hook:
     """The communication hook of one reducer. The model does not list it, so no pickle has it."""
 
-    def __init__(self, model: Any) -> None:
+    def __init__(self, model: Any, low_rank: LowRank | None) -> None:
         self.model: Any = weakref.proxy(model)
         self.own: Callable[[Any], Any] | None = None  # the program's hook
         self._active_ranks = 0
         self._last_index = math.inf
+        self.low_rank = low_rank
 
     def _divisor(self, bucket: Any, is_in_backward: bool) -> int:
         """DDP does not tell a hook how many ranks have not joined yet."""
@@ -175,24 +185,48 @@ class _Hook:
         ]
         return _reduce(_DDP, group, codec, buffer, buffer, layout, op)
 
+    def _start_low_rank(self, low_rank: LowRank, bucket: Any, divisor: int) -> Any:
+        group = self.model.process_group
+        if not _codec_for_buffer(_DDP, group, bucket.buffer(), _has_siblings(group)):
+            return low_rank.follow(bucket, group.allreduce([bucket.buffer().div_(divisor)]))
+        if not all(map(is_small, bucket.parameters())):
+            _say_lossy(_DDP, f"low-rank factors and {CODEC}")
+        return low_rank.start(bucket, _backend_for(group, _CPU), divisor)
+
     def run(self, bucket: Any) -> Any:
         if self.own is not None:
             return self.own(bucket)
         is_in_backward = torch._C._current_graph_task_id() >= 0  # a joined rank is not
-        work = self._start(bucket, self._divisor(bucket, is_in_backward))
+        divisor = self._divisor(bucket, is_in_backward)
+        if self.low_rank:
+            return self._start_low_rank(self.low_rank, bucket, divisor)
+        work = self._start(bucket, divisor)
         if is_in_backward and bucket.is_last():
             # DDP waits next, but `then` would turn an error such as PeerLost into RuntimeError.
             torch.autograd.Variable._execution_engine.queue_callback(work.wait)
         return work.get_future().then(lambda done: done.value()[0])
 
 
+def _new_hook(model: Any, parameters: list[Tensor]) -> _Hook | None:
+    if getattr(model, "_use_python_reducer", False):
+        _decline(_DDP, "torch.compile's python_reducer has no buckets")
+        return None
+    group = model.process_group
+    if not _codec(_DDP, group, parameters[0], shared := _has_siblings(group)):
+        return None
+    if _factor_rank is None or (shared and are_placed_differently(_backend_for(group, _CPU))):
+        return _Hook(model, None)
+    return _Hook(model, LowRank(model, parameters, _factor_rank, shared))
+
+
 def _with_hook(original: Callable[..., None], _name: str) -> Callable[..., None]:
     def _ddp_init_helper(model: Any, parameters: list[Tensor], *more: Any, **keywords: Any) -> None:
-        original(model, parameters, *more, **keywords)
-        if getattr(model, "_use_python_reducer", False):
-            _decline(_DDP, "torch.compile's python_reducer has no buckets")
-        elif _codec(_DDP, model.process_group, parameters[0], _has_siblings(model.process_group)):
-            dist._register_comm_hook(model.reducer, hook := _Hook(model), _Hook.run)
+        hook = _new_hook(model, parameters)
+        is_factored = hook and hook.low_rank
+        with overlapping_buckets(model, parameters) if is_factored else contextlib.nullcontext():
+            original(model, parameters, *more, **keywords)
+        if hook:
+            dist._register_comm_hook(model.reducer, hook, _Hook.run)
             _hooks.add(model.reducer, weakref.ref(hook))  # the program's hook may hold the model
 
     return _ddp_init_helper
@@ -246,6 +280,8 @@ def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: An
     ]
     if not (codec := _codec_for_buffer(what, group, source, any(g.has_replicas for g in layout))):
         return None
+    if _factor_rank is not None:
+        _say(f"factors only the gradients of DDP, so FSDP2 and HSDP get {codec}")
     return _reduce(what, group, codec, output, source, layout, op)
 
 
@@ -294,12 +330,28 @@ def _install() -> None:
     atexit.register(_report_if_unused, missing)
 
 
+def _parse(rank: int) -> tuple[str, int | None]:
+    """Returns the variable's choice, and the rank of the factors as in ``_factor_rank``."""
+    name, colon, number = (_values.getenv(VARIABLE) or "default").partition(":")
+    choice = _values.choice(VARIABLE, name)
+    if choice and not colon:
+        return choice, 0 if choice == "lowrank" else None
+    if choice != "lowrank":
+        remedy = (
+            "use fp8, int8, bf16, lowrank, lowrank:RANK, auto or off. Other codecs need "
+            "hocket.torch.wire_hook"
+        )
+    elif number.strip() in map(str, range(1, MAX_RANK + 1)):
+        return f"{choice}:{int(number)}", int(number)
+    else:
+        remedy = f"use lowrank alone, or with a number from 1 to {MAX_RANK}, such as lowrank:32"
+    raise Invalid(f"rank {rank}: {VARIABLE}={os.environ[VARIABLE]}: {remedy}")
+
+
 def _start(rank: int) -> None:
-    global _wire, _reporting_pid, _checks_underflow
-    if (choice := _values.choice(VARIABLE)) is None:
-        text = os.environ[VARIABLE]
-        remedy = "use fp8, int8, bf16, auto or off. Other codecs need hocket.torch.wire_hook"
-        raise Invalid(f"rank {rank}: {VARIABLE}={text}: {remedy}")
+    global _setting, _wire, _factor_rank, _reporting_pid, _checks_underflow
+    _setting, _factor_rank = _parse(rank)
+    choice = _setting if _factor_rank is None else CODEC
     # A respawned process is rank 0 until it has joined.
     is_silent = rank or choice == "off" or any(map(_values.is_on, ("HOCKET_QUIET", "HOCKET_JOIN")))
     _wire, _reporting_pid = choice, 0 if is_silent else os.getpid()

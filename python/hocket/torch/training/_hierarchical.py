@@ -27,6 +27,7 @@ from torch import Tensor
 from ..._values import getenv
 from .._errors import Invalid, Unsupported
 from ..backend._group import Options, backend_of
+from ._last_bucket import after_last_bucket
 from ._saved_group import resolve_group, save_group
 
 
@@ -210,11 +211,6 @@ class HierarchicalState:
                         buffer.copy_(padded[: len(buffer)])
                 future.set_result(buffer)
 
-    def _finish_after_backward(self) -> None:
-        # Reentrant checkpointing nests backward passes inside a node of the outermost one.
-        if torch._C._current_autograd_node() is None:
-            self._finish()
-
 
 def hierarchical_hook(
     state: HierarchicalState, bucket: dist.GradBucket
@@ -226,12 +222,5 @@ def hierarchical_hook(
             "sparse=False to the embedding, or use DDP without this hook"
         )
     future = state._start(bucket.buffer())
-    in_backward = torch._C._current_graph_task_id() != -1  # not on a rank that has joined
-    # In the first step of a static graph, DDP reduces after the last node of the backward pass,
-    # marks no bucket as the last one unless there is only one, and waits at once.
-    if bucket.is_last() or (in_backward and torch._C._current_autograd_node() is None):
-        state._finish()
-    elif in_backward:
-        # skip_all_reduce_unused_params may skip the last bucket. DDP queues its own wait later.
-        torch.autograd.Variable._execution_engine.queue_callback(state._finish_after_backward)
+    after_last_bucket(bucket, state._finish)
     return future

@@ -1,0 +1,27 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the end of DDP's buckets, for hooks that leave a part of each reduction until then."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch
+
+
+def after_last_bucket(bucket: Any, finish: Callable[[], None]) -> None:
+    """Calls ``finish`` at least once before DDP waits. A hook calls this for each bucket."""
+
+    def after_backward() -> None:
+        # Reentrant checkpointing nests backward passes inside a node of the outermost one.
+        if torch._C._current_autograd_node() is None:
+            finish()
+
+    in_backward = torch._C._current_graph_task_id() != -1  # not on a rank that has joined
+    # In the first step of a static graph, DDP reduces after the last node of the backward pass,
+    # marks no bucket as the last one unless there is only one, and waits at once.
+    if bucket.is_last() or (in_backward and torch._C._current_autograd_node() is None):
+        finish()
+    elif in_backward:
+        # skip_all_reduce_unused_params may skip the last bucket. DDP queues its own wait later.
+        torch.autograd.Variable._execution_engine.queue_callback(after_backward)

@@ -1,0 +1,235 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reduces DDP's buckets by PowerSGD, overlapped with the backward pass.
+
+A bucket takes two all_reduces, and the second depends on the first. Ranks must issue them in the
+same order, so no callback or thread does. The hook issues a bucket's first one, and a later
+bucket's hook waits for it and issues the second. The last hook completes all buckets.
+
+A step with a non-finite gradient clears the residuals, because the program will skip it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import weakref
+from collections import deque
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from ..backend._group import Part
+from ._gradient_parts import BLOCKS
+from ._last_bucket import after_last_bucket
+from ._power_sgd import Matrix, choose_rank, matrix_shape
+from ._sibling_groups import RANK_ORDER
+from ._usage import Usage
+from ._wire import _is_finite, is_small
+
+CODEC = "fp8"
+
+# A bucket's second all_reduce follows once 1 / _STAGES of the model has been issued after it. So
+# with any number of buckets, a backward pass waits for at most about that many round trips.
+_STAGES = 8
+_MIN_BUCKET_BYTES = 1 << 20
+
+
+@contextlib.contextmanager
+def overlapping_buckets(model: Any, parameters: list[Tensor]) -> Iterator[None]:
+    """Shrinks the default buckets of a new reducer. A small model's only one overlaps nothing."""
+    size = model.bucket_bytes_cap
+    if getattr(model, "bucket_bytes_cap_default", False):
+        stage = sum(parameter.nbytes for parameter in parameters) // _STAGES
+        model.bucket_bytes_cap = min(size, max(stage, _MIN_BUCKET_BYTES))
+    try:
+        yield
+    finally:
+        model.bucket_bytes_cap = size  # which pickles have
+
+
+class _Parameter:
+    """The state of a parameter, which outlives a rebuild of the buckets."""
+
+    def __init__(self, tensor: Tensor, asked_rank: int, may_be_unused: bool) -> None:
+        self.tensor, self.size = tensor, tensor.numel() * (1 + tensor.is_complex())
+        self.matrix: Matrix | None = None
+        if not is_small(tensor) and not tensor.is_complex():
+            shape = matrix_shape(tensor)
+            if rank := choose_rank(shape, asked_rank):
+                self.matrix = Matrix(shape, rank)
+        self.usage = Usage(tensor) if self.matrix and may_be_unused else None
+
+    def clear_residual(self) -> None:
+        if self.matrix:
+            self.matrix.residual.zero_()
+
+
+class _Message:
+    """The f32 buffer of one all_reduce: pieces that are sent as fp8, and then an exact part."""
+
+    def __init__(self, max_sizes: list[int], exact_size: int, has_replicas: bool) -> None:
+        size = sum(map(self._padded, max_sizes))
+        self._buffer = torch.empty(size + exact_size, dtype=torch.float32, device="cpu")
+        self.exact, self._has_replicas = self._buffer[size:], has_replicas
+
+    @staticmethod
+    def _padded(size: int) -> int:
+        """Zeros follow each piece, so that no two share a scale. All pieces are aligned alike."""
+        block = BLOCKS[CODEC]
+        return size and (size + 2 * block - 2) // block * block
+
+    def divide(self, sizes: list[int]) -> list[Tensor]:
+        """Returns the pieces, for the caller to fill."""
+        padded = list(map(self._padded, sizes))
+        self._coded = self._buffer[: sum(padded)].zero_()
+        self._pieces = [piece[:size] for piece, size in zip(self._coded.split(padded), sizes)]
+        return self._pieces
+
+    def start_sum(self, backend: Any) -> None:
+        # A replica may be at another offset in a sibling group's message.
+        coded = self._pieces if self._has_replicas else [self._coded]
+        parts = [Part(piece, piece, CODEC) for piece in coded if len(piece)]
+        if len(self.exact):
+            order = RANK_ORDER if self._has_replicas else None
+            parts.append(Part(self.exact, self.exact, algorithm=order))
+        options = dist.AllreduceOptions()
+        self._work = parts and backend._reduce_parts(parts, self._buffer, self._buffer, options)
+
+    def wait(self) -> None:
+        if self._work:
+            self._work.wait()
+
+
+class _Bucket:
+    """The first message has each matrix's basis, and the whole of the other gradients.
+
+    It also counts the ranks that have used each matrix. One that none has used keeps its residual.
+    """
+
+    def __init__(self, parameters: list[_Parameter], has_replicas: bool) -> None:
+        self.parameters = parameters
+        self._matrices = {i: p.matrix for i, p in enumerate(parameters) if p.matrix}
+        small = {i: p.size for i, p in enumerate(parameters) if is_small(p.tensor)}
+        self._thin = [i for i, p in enumerate(parameters) if not p.matrix and i not in small]
+        self._sizes = [parameters[i].size for i in self._thin]
+        self._sizes += [size for m in self._matrices.values() for size in m.first_sizes]
+        exact = [*small.values(), len(self._matrices)]
+        self._first = _Message(self._sizes, sum(exact), has_replicas)
+        *pieces, self._users = self._first.exact.split(exact)
+        self._whole = dict(zip(small, pieces))
+        sizes = [matrix.max_second_size for matrix in self._matrices.values()]
+        self._second = _Message(sizes, 0, has_replicas)
+
+    def issue_first(self, backend: Any, buffer: Tensor, divisor: int) -> None:
+        self._gradients = buffer.split([p.size for p in self.parameters])
+        self._backend, self._divisor = backend, divisor
+        pieces = iter(self._first.divide(self._sizes))
+        self._whole.update(zip(self._thin, pieces))
+        for i, piece in self._whole.items():
+            piece.copy_(self._gradients[i]).div_(divisor)
+        self._is_used: dict[int, bool] = {}
+        for i, matrix in self._matrices.items():
+            usage = self.parameters[i].usage
+            self._is_used[i] = not usage or usage.take(self._gradients[i])
+            if self._is_used[i]:
+                matrix.add(self._gradients[i], divisor)
+            matrix.write_first(next(pieces), next(pieces))
+        self._users.copy_(torch.tensor([*self._is_used.values()], device="cpu"))
+        self._first.start_sum(backend)
+
+    def issue_second(self) -> None:
+        self._first.wait()
+        users = self._users.tolist()
+        self._used = {i: m for (i, m), count in zip(self._matrices.items(), users) if count}
+        pieces = self._second.divide([matrix.second_size() for matrix in self._used.values()])
+        for (i, matrix), piece in zip(self._used.items(), pieces):
+            if not self._is_used[i]:  # DDP may have filled in the gradient of earlier steps
+                matrix.add(self._gradients[i], self._divisor)
+            matrix.write_second(piece)
+        self._second.start_sum(self._backend)
+
+    def write_results(self) -> bool:
+        """Returns whether they are finite."""
+        self._second.wait()
+        are_finite = True
+        for i, gradient in enumerate(self._gradients):
+            if i in self._whole:
+                gradient.copy_(self._whole[i])
+            elif i in self._used:
+                self._used[i].write_result(gradient)
+            if not _is_finite(gradient):
+                are_finite = False
+                self.parameters[i].clear_residual()
+        return are_finite
+
+
+class _ExactBucket(NamedTuple):
+    work: Any
+    buffer: Tensor
+
+    def write_results(self) -> bool:
+        self.work.wait()
+        return _is_finite(self.buffer)
+
+
+class LowRank:
+    """The state of one reducer. ``rank``: of the factors, or 0 to choose it by their shapes."""
+
+    def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
+        self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
+        self._stage_size = sum(parameter.numel() for parameter in parameters) // _STAGES
+        self._parameters: dict[Tensor, _Parameter] = {}
+        self._buckets: dict[int, _Bucket] = {}
+        self._issued = 0  # elements
+        self._before_second: deque[tuple[_Bucket, int]] = deque()  # with `_issued` at their turn
+        self._pending: list[tuple[_Bucket | _ExactBucket, Tensor, Any]] = []  # buffer, future
+        self._overflow_task: int | None = None
+
+    def _bucket(self, index: int, tensors: list[Tensor]) -> _Bucket:
+        may_be_unused = self._model.find_unused_parameters or self._model.static_graph
+        for tensor in tensors:
+            if tensor not in self._parameters:
+                self._parameters[tensor] = _Parameter(tensor, self._rank, may_be_unused)
+        parameters = [self._parameters[tensor] for tensor in tensors]
+        if index not in self._buckets or self._buckets[index].parameters != parameters:
+            self._buckets[index] = _Bucket(parameters, self._has_replicas)
+        return self._buckets[index]
+
+    def start(self, bucket: Any, backend: Any, divisor: int) -> Any:
+        """Returns the future of the sum over ``divisor``."""
+        own = self._bucket(bucket.index(), bucket.parameters())
+        own.issue_first(backend, bucket.buffer(), divisor)
+        self._issued += len(bucket.buffer())
+        self._before_second.append((own, self._issued + self._stage_size))
+        self._issue_second(self._issued)
+        return self._future(bucket, own)
+
+    def follow(self, bucket: Any, work: Any) -> Any:
+        """Returns the future of a bucket that stays uncompressed, but may overflow too."""
+        return self._future(bucket, _ExactBucket(work, bucket.buffer()))
+
+    def _future(self, bucket: Any, own: _Bucket | _ExactBucket) -> Any:
+        self._pending.append((own, bucket.buffer(), future := torch.futures.Future()))
+        after_last_bucket(bucket, self._finish)
+        return future
+
+    def _issue_second(self, issued: float) -> None:
+        while self._before_second and self._before_second[0][1] <= issued:
+            self._before_second.popleft()[0].issue_second()
+
+    def _finish(self) -> None:
+        pending, self._pending = self._pending, []
+        self._issue_second(math.inf)
+        are_finite = [bucket.write_results() for bucket, _, _ in pending]
+        task = torch._C._current_graph_task_id()  # a static graph's first pass gets here repeatedly
+        overflows = not all(are_finite) or task == self._overflow_task
+        self._overflow_task = task if overflows and task >= 0 else None
+        # A sibling group may have seen no overflow, and its replicas must keep equal residuals.
+        if overflows and not self._has_replicas:
+            for parameter in self._parameters.values():
+                parameter.clear_residual()
+        for _, buffer, future in pending:
+            future.set_result(buffer)
