@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`hocket doctor DIR` on real DDP jobs whose data loaders deliver in bursts."""
+"""`hocket doctor DIR` on real DDP jobs, with data loaders that deliver in bursts or slow links."""
 
 import os
 import random
@@ -7,7 +7,7 @@ import time
 
 import job
 import pytest
-from test_trace_checks import doctor, expect
+from test_trace_checks import doctor, expect, trace  # noqa: F401
 
 pytestmark = pytest.mark.unsanitized
 STEPS, BURST_S = 37, 0.06
@@ -74,3 +74,56 @@ def test_straggler_among_bursty_loaders(model, tmp_path):
         return BURST_S * (LOADERS["random"](rank, 3, step) + 2 * (rank == 1))
 
     expect(train(tmp_path, 3, model, pause_s), "straggler", "problem", "give rank 1")
+
+
+@pytest.fixture
+def live_trace(tmp_path_factory):
+    """Replaces the program of the `trace` fixture."""
+
+    def run(rate, wire):
+        torch = pytest.importorskip("torch")
+        compress_by_variable = pytest.importorskip("hocket.torch").compress_by_variable
+        dist, folder = torch.distributed, tmp_path_factory.mktemp("trace")
+
+        def work():
+            rank = int(os.environ["RANK"])
+            compress_by_variable()  # torch was imported before the variable was set
+            dist.init_process_group("hocket", f"file://{folder}.store", rank=rank, world_size=2)
+            layers = [torch.nn.Linear(512, 512) for _ in range(4)]
+            net = torch.nn.Sequential(torch.nn.Embedding(4000, 512), *layers)
+            net = torch.nn.parallel.DistributedDataParallel(net)
+            optimizer = torch.optim.SGD(net.parameters(), 0.01)
+            for _ in range(12):
+                time.sleep(0.05)
+                optimizer.zero_grad()
+                net(torch.randint(4000, (16,))).square().mean().backward()
+                optimizer.step()
+            dist.destroy_process_group()
+
+        variables = {"HOCKET_PACE": rate, "HOCKET_GRADIENT_WIRE": wire, "HOCKET_LOSSLESS": "off"}
+        with job.Job({"HOCKET_TRACE": folder, **variables}) as processes:
+            for rank in range(2):
+                processes.fork(work, {"RANK": rank, "HOCKET_HOST_KEY": rank})
+            assert processes.wait(900) == [0, 0]
+        return folder
+
+    return run
+
+
+def test_ddp_on_a_slow_link(trace):  # noqa: F811
+    checks = doctor(trace("200mbit", "off"))
+    expect(checks, "compression", "problem", "as f32", "WIRE=lowrank,", "as fast as with fp8")
+
+
+def test_ddp_with_fp8_on_a_slow_link(trace):  # noqa: F811
+    expect(doctor(trace("100mbit", "fp8")), "compression", "problem", "as fp8", "WIRE=lowrank,")
+
+
+def test_ddp_where_fp8_suffices(trace):  # noqa: F811
+    expect(doctor(trace("1gbit", "off")), "compression", "problem", "WIRE=fp8")
+
+
+def test_ddp_with_low_rank(trace):  # noqa: F811
+    checks = doctor(trace("20mbit", "lowrank"))
+    expect(checks, "compression", "ok", "as low-rank factors in fp8")
+    expect(checks, "bucket-size", "skipped", "low-rank")

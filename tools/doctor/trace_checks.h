@@ -113,6 +113,7 @@ typedef struct trace_change {
     const bool *stragglers; /* by rank: these keep up with the others from now on */
     trace_algorithm choice; /* of the algorithms */
     const char *wire;       /* the codec of the gradients */
+    double low_rank_ns;     /* if not 0, factors are sent, which takes this CPU time per element */
     bool overlapped;        /* gradients are reduced during backward, without blocking */
     double bucket_bytes;    /* needs steps whose gradient reductions are consecutive */
     int micro_batches;      /* accumulated for each reduction */
@@ -127,6 +128,7 @@ trace_gain trace_replay(const trace_steps *, trace_network *, const trace_change
 
 /* ---- trace_checks_settings.c */
 
+bool trace_is_ddp(const trace_training *, const trace_rank *);
 /* Adds an item for each setting that applies, if the trace has enough training steps. Returns the
  * predicted speedup of all their remedies. `network` is zero if no collectives repeat. */
 double trace_check_settings(const trace_job *, const trace_analysis *, const trace_network *network,

@@ -18,6 +18,7 @@
 #define UPDATE_NS 0.5
 #define UPDATE_SHARE 0.2
 #define MAX_BUCKETS 1024
+#define LOW_RANK_SHARE (1.0 / 16) /* of a matrix, in its factors. Larger ones have less */
 
 typedef struct trace_transfer {
     const hk_tool_event *event;
@@ -140,8 +141,13 @@ static double price(trace_schedule *s, trace_network *net, const trace_change *c
         sized.bytes = (uint64_t)t->bytes;
         const trace_route *route = trace_network_route(net, &sized, change->choice,
                                                        t->gradient ? change->wire : NULL);
-        t->ns = trace_network_ns(net, route, t->bytes);
-        t->cpu_ns = trace_network_cpu_ns(net, route, t->bytes);
+        const bool factored = t->gradient && change->low_rank_ns > 0;
+        const double calls = factored ? 2 : 1;
+        const double bytes = t->bytes * (factored ? LOW_RANK_SHARE : 1) / calls;
+        if (factored)
+            t->compute_ns += change->low_rank_ns * t->bytes / (double)hk_dtype_size(sized.dtype);
+        t->ns = calls * trace_network_ns(net, route, bytes);
+        t->cpu_ns = calls * trace_network_cpu_ns(net, route, bytes);
         sum_ns += t->ns;
     }
     return sum_ns;

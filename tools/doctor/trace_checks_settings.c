@@ -398,6 +398,12 @@ static double worker_start_ns(const trace_job *job, uint32_t owner, const trace_
     return sum_ns / (double)t->steps;
 }
 
+bool trace_is_ddp(const trace_training *t, const trace_rank *rank)
+{
+    return t->phases[PHASE_FSDP_REDUCE].operation_bytes <= 0 &&
+           (rank->ddp_step_bytes || t->phases[PHASE_TO_BUCKET].own_ns > 0);
+}
+
 static step_model model_of(const trace_job *job, const trace_analysis *a, const trace_network *net)
 {
     const trace_training *t = &a->training;
@@ -417,8 +423,7 @@ static step_model model_of(const trace_job *job, const trace_analysis *a, const 
                     .is_one_host = net->hosts <= 1};
     m.worker_start_ns = fmin(worker_start_ns(job, (uint32_t)first, &a->ranks[first].training),
                              t->phases[PHASE_WORKERS].own_ns);
-    m.is_ddp = !m.is_fsdp &&
-               (a->ranks[first].ddp_step_bytes || t->phases[PHASE_TO_BUCKET].own_ns > 0);
+    m.is_ddp = trace_is_ddp(t, &a->ranks[first]);
     for (size_t k = 0; k < a->nranks; k++) {
         if (job->owners[k].clock != job->owners[first].clock) continue;
         const trace_training *own = &a->ranks[k].training;
