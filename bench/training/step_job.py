@@ -9,6 +9,7 @@ A variant is DDP on hocket with PyTorch's defaults, changed by words joined with
 rmsprop, fused, and the names of `hocket doctor`'s checks, with "=MB" for a remedy's bucket size.
 `trainer` leaves DistilBERT's loop and optimizer to Transformers' Trainer.
 `limit` communicates nothing, and updates only this rank's share of the parameters.
+`hook=RANK` registers PyTorch's PowerSGD, and `hook=none` a hook that communicates nothing.
 `collects` runs Python's garbage collector in every fourth step, on each rank in turn.
 `loads` waits 50 ms for each batch in a DataLoader.
 """
@@ -27,7 +28,7 @@ from typing import Any
 
 import torch
 import torch.distributed as dist
-from step_models import MODELS
+from step_models import MODELS, wrap
 from torch import nn
 from torch.distributed.optim import ZeroRedundancyOptimizer
 from torch.utils.data import DataLoader
@@ -65,8 +66,9 @@ def distribute(model: Any, blocks: Any, settings: dict[str, str]) -> Any:
             fully_shard(block, mesh=mesh, reshard_after_forward="resharding" not in settings)
         return model
     bucket_mb = settings.get("ddp-copies", settings.get("sharding"))
-    model = nn.parallel.DistributedDataParallel(
+    model = wrap(
         model,
+        settings.get("hook", ""),
         gradient_as_bucket_view=bucket_mb is not None,
         bucket_cap_mb=int(bucket_mb) if bucket_mb else None,
     )

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import gzip
+import sys
 import warnings
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -14,7 +15,12 @@ import torch
 from torch import Tensor, nn
 from torch.utils.data import DataLoader
 
-DATA = Path(__file__).resolve().parents[2] / "examples/data"
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(f"{ROOT}/tests/training")
+from fine_tune import TASKS  # noqa: E402
+from fine_tune import wrap as wrap  # noqa: E402  for step_job.py
+
+DATA = ROOT / "examples/data"
 
 
 class Workload(NamedTuple):
@@ -123,6 +129,17 @@ def pretrained_resnet() -> Workload:
     return Workload(model.train(), blocks, loss)
 
 
+def scratch() -> Workload:
+    """The Transformer that tests/training/fine_tune.py trains, with 256 tokens per rank."""
+    task = TASKS["scratch"]()
+
+    def loss(model: Any, random: torch.Generator) -> Any:
+        rows = torch.randint(len(task.inputs), (task.batch,), generator=random)
+        return model(task.inputs[rows], task.labels[rows])["loss"]
+
+    return Workload(task.model, task.model.layers, loss)
+
+
 def distilbert8() -> Workload:
     return distilbert(16)
 
@@ -199,6 +216,6 @@ def losses() -> Workload:
 
 MODELS: dict[str, Callable[[], Workload]] = {
     make.__name__: make
-    for make in (transformer, resnet, distilbert, smollm, distilbert8, tiny, varying)
+    for make in (transformer, resnet, distilbert, smollm, distilbert8, tiny, varying, scratch)
     + (workers, preprocessed, losses, pretrained_bert, pretrained_gpt, pretrained_resnet)
 }

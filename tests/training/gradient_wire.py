@@ -3,12 +3,15 @@
 
 Each fine-tuning runs uncompressed with three seeds. With a codec, the seed of the median loss must
 stay between the other two. Another seed would leave that range by any change in one direction.
+
+With lowrank, all seeds run for 300 steps, and a fine-tuning's mean loss may rise by 1 %.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import statistics
 import sys
 import sysconfig
 from pathlib import Path
@@ -22,10 +25,12 @@ import job  # noqa: E402
 import testbed  # noqa: E402
 
 HOSTS = {"text": 2, "images": 4}
-PARTS = ["frameworks", *HOSTS]
+PARTS = ["frameworks", *HOSTS, "lowrank"]
+LOW_RANK_RUNS = "pythia:AdamW pythia:SGD images:AdamW scratch:AdamW gpt:AdamW:1".split()
+LOW_RANK_STEPS = 300
 OPTIMIZERS = ["AdamW", "SGD"]
 NOTICE = "compresses the gradients in DDP's all_reduce"
-LIMIT_S = 900
+LIMIT_S = 1800
 
 
 def check_framework(client: clients.Client, wire: str) -> None:
@@ -46,7 +51,7 @@ def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[
     variables = {
         **clients.NO_TELEMETRY,
         "HF_HUB_OFFLINE": 1,
-        "HOCKET_REPLACE": "gloo",
+        "HOCKET_REPLACE": "gloo" * ("--hook" not in command),
         "HOCKET_OPTIMIZE": "allocator",  # saves time, and changes no result
         "HOCKET_GRADIENT_WIRE": wire,
         "HOCKET_TORCH_CACHE": f"{sysconfig.get_path('platlib')}/hocket.extension",
@@ -58,7 +63,7 @@ def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[
     before = testbed.sent_bytes(hosts - 1)
     with job.Job(variables) as ranks:
         for rank in range(hosts):
-            ranks.start([*command, seed], {"RANK": rank}, job.emulated(rank))
+            ranks.start([*command, "--seed", seed], {"RANK": rank}, job.emulated(rank))
         codes = ranks.wait(LIMIT_S)
         outputs = [process.output for process in ranks.processes]
     assert not any(codes) and (NOTICE in outputs[0]) == (wire != "off"), "\n".join(outputs)
@@ -68,12 +73,17 @@ def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[
     return loss, sent
 
 
-def check_loss(client: clients.Client, task: str, optimizer: str, wires: list[str]) -> None:
+def prepare(client: clients.Client, task: str) -> tuple[list[object], float]:
+    """Downloads the model. Returns the script's command, and the loss before training."""
     client.install()
     command: list[object] = [client.place / "venv/bin/python", HERE / "fine_tune.py", task]
     done = job.run(command, clients.NO_TELEMETRY, timeout_s=LIMIT_S)
     assert done.returncode == 0, done.stdout
-    initial = float(word_after("held-out", done.stdout))
+    return command, float(word_after("held-out", done.stdout))
+
+
+def check_loss(client: clients.Client, task: str, optimizer: str, wires: list[str]) -> None:
+    command, initial = prepare(client, task)
     print(f"{task}, {optimizer}, {HOSTS[task]} hosts: initial loss {initial:.4f}", flush=True)
     command.append(optimizer)
     exact = sorted((*fine_tune(command, HOSTS[task], seed, "off"), seed) for seed in range(3))
@@ -84,23 +94,45 @@ def check_loss(client: clients.Client, task: str, optimizer: str, wires: list[st
         assert lowest <= loss <= highest and sent < exact_bytes / 2
 
 
+def check_low_rank(client: clients.Client, task: str, optimizer: str, seeds: str = "3") -> bool:
+    command, initial = prepare(client, task)
+    print(f"{task}, {optimizer}, 2 hosts: initial loss {initial:.4f}", flush=True)
+    command += [optimizer, "--steps", LOW_RANK_STEPS]
+    exact, low_rank = (
+        statistics.mean(fine_tune(command, 2, seed, wire)[0] for seed in range(int(seeds)))
+        for wire in ("off", "lowrank")
+    )
+    print(f"  the mean loss changes by {100 * (low_rank / exact - 1):+.2f} %", flush=True)
+    if optimizer == "AdamW" and task in ("pythia", "scratch"):
+        print("  with a resume every 30 steps:")
+        fine_tune([*command, "--resume-every", 30], 2, 0, "lowrank")
+    return exact < initial and low_rank < (initial if task == "scratch" else 1.01 * exact)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("build", type=Path)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--optimizers", nargs="+", choices=OPTIMIZERS, default=OPTIMIZERS)
     parser.add_argument("--wires", nargs="+", default=["fp8", "int8"])
+    parser.add_argument(
+        "--lowrank", nargs="+", default=LOW_RANK_RUNS, help="TASK:OPTIMIZER[:SEEDS]"
+    )
     args = parser.parse_args()
     known = clients.find(args.build.resolve())
     if "frameworks" in args.only:
-        for name in "lightning_digits", "transformers_trainer":
-            for wire in args.wires:
+        for name in "lightning_digits", "transformers_trainer", "accelerate_script":
+            for wire in *args.wires, "lowrank":
                 check_framework(known[name], wire)
-    if tasks := [task for task in HOSTS if task in args.only]:
+    if set(args.only) != {"frameworks"}:
         testbed.create(max(HOSTS.values()))
-    for task in tasks:
+    client = known["transformers_trainer"]
+    for task in filter(args.only.__contains__, HOSTS):
         for optimizer in args.optimizers:
-            check_loss(known["transformers_trainer"], task, optimizer, args.wires)
+            check_loss(client, task, optimizer, args.wires)
+    if "lowrank" in args.only:
+        failed = [run for run in args.lowrank if not check_low_rank(client, *run.split(":"))]
+        assert not failed, f"lowrank has lost too much in {failed}"
 
 
 if __name__ == "__main__":

@@ -13,7 +13,7 @@ from torch_digits import digits
 RANKS = 2
 BATCH = 50  # digits of a step and rank
 STEPS = 17
-NEAR = 1e-2 if os.environ.get("HOCKET_GRADIENT_WIRE") in ("int8", "fp8") else 1e-4
+NEAR = {"int8": 1e-2, "fp8": 1e-2, "lowrank": 2e-2}.get(os.getenv("HOCKET_GRADIENT_WIRE", ""), 1e-4)
 
 
 def dataset() -> TensorDataset:
