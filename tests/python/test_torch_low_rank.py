@@ -122,6 +122,7 @@ def test_ddp(tmp_path: Path, capfd, name, backend, more):
     launch(tmp_path, body, more, "aab", name, backend)
     (line,) = wire.notices(capfd)
     assert "=lowrank compresses the gradients in DDP's all_reduce between hosts to low-rank" in line
+    assert "factors for 3 of 6 parameters" in line
 
 
 @pytest.mark.parametrize("setting, ranks", [("lowrank", (16, 16, 16)), ("LowRank:3", (3, 3, 3))])
@@ -130,7 +131,8 @@ def test_feedback_delivers_what_the_factors_leave(tmp_path: Path, setting, ranks
         state, model = torch.get_rng_state(), DDP(Given(), bucket_cap_mb=0.05)
         first = step(model, gradients(rank, 30))
         assert tuple(rank_of(first[SHAPES.index(shape)]) for shape in (TALL, WIDE, CONV)) == ranks
-        later = [step(model, zeros()) for _ in range(40)]  # the buckets are rebuilt meanwhile
+        tiny = [1e-6 * gradient for gradient in gradients(rank)]  # in which all rows change
+        later = [step(model, tiny) for _ in range(40)]  # the buckets are rebuilt meanwhile
         for exact, *parts in zip(average(range(2), 30), first, *later):
             assert error(sum(parts), exact) < FP8_ERROR
         assert state.equal(torch.get_rng_state())
@@ -176,8 +178,10 @@ def test_an_embedding_gets_only_its_changed_rows(tmp_path: Path):
     def body(rank):
         torch.manual_seed(0)
         model = DDP(nn.Embedding(4000, 128))  # the factor has the size of 500 rows
-        for count, is_whole in (200, True), (0, True), (200, True), (600, False):
-            tokens, given = torch.randperm(4000)[: 2 * count], torch.randn(2 * count, 128)
+        unseen = torch.randperm(4000)
+        for count, is_whole in (200, True), (0, True), (600, False), (200, True):
+            tokens, unseen = unseen[: 2 * count], unseen[2 * count :]
+            given = torch.randn(2 * count, 128)
             model.zero_grad()
             model(tokens[rank::2]).backward(given[rank::2])
             found = model.module.weight.grad
@@ -201,6 +205,19 @@ def test_a_skipped_step_leaves_nothing(tmp_path: Path, option):
             assert scaler.get_scale() == 2 and not flat(model).any()
             assert not any(found.any() for found in step(model, zeros()))
             check(step(model, gradients(rank)))
+
+    launch(tmp_path, body)
+
+
+def test_a_spike_lasts_one_step_and_a_new_scale_gets_feedback(tmp_path: Path):
+    def body(rank):
+        model, given = DDP(Given([TALL])), gradients(rank, 30)[0]
+        for scale in 1, 1, 1 if rank else 1e4:
+            step(model, [scale * given])
+        assert step(model, [given])[0].norm() < 3 * given.norm()
+        for _ in range(5):
+            step(model, [1e4 * given])
+        assert step(model, [0 * given])[0].norm() > 1e3 * given.norm()
 
     launch(tmp_path, body)
 
@@ -306,19 +323,17 @@ def test_training_repeats_bitwise_whoever_is_late(tmp_path: Path, hosts):
     launch(tmp_path, body, "", hosts)
 
 
-def test_buckets_are_sent_during_the_backward_pass(tmp_path: Path):
+@pytest.mark.parametrize("finds", [False, True])
+def test_buckets_are_sent_during_the_backward_pass(tmp_path: Path, finds):
     def body(_rank):
-        model = DDP(nn.Sequential(*(nn.Linear(512, 512, bias=False) for _ in range(8))))
-        group, counts = dist.group.WORLD, []
-        for _ in range(2):
-            before = group._get_sequence_number_for_group()
-            model(torch.ones(512)).sum().backward()
-        first = model.module[0].weight
-        first.register_hook(lambda _: counts.append(group._get_sequence_number_for_group()))
-        before = group._get_sequence_number_for_group()
-        model(torch.ones(512)).sum().backward()
-        # Seven buckets have issued their first all_reduce, and six their second.
-        assert (counts[0] - before, group._get_sequence_number_for_group() - before) == (13, 16)
+        layers = nn.Sequential(*(nn.Linear(512, 512, bias=False) for _ in range(8)))
+        model, counts = DDP(layers, find_unused_parameters=finds), []
+        issued = dist.group.WORLD._get_sequence_number_for_group
+        layers[0].weight.register_hook(lambda _: counts.append(issued() - before))
+        for _ in range(3):
+            loss, before = model(torch.ones(512)).sum(), issued()
+            loss.backward()
+        assert counts[-1] == 7 + 6  # the first and the second all_reduces
         assert model.bucket_bytes_cap == 25 << 20
 
     launch(tmp_path, body)
@@ -469,7 +484,7 @@ def test_an_invalid_rank(tmp_path: Path, value):
 @pytest.mark.parametrize("values", ["lowrank,fp8", "lowrank:4,lowrank:5"])
 def test_ranks_that_differ_fail(tmp_path: Path, name, values):
     def body(rank):
-        with pytest.raises(hocket.Mismatch):
+        with pytest.raises(hocket.Mismatch, match="all ranks have HOCKET_GRADIENT_WIRE="):
             step(DDP(Given()), gradients(rank))
 
     launch(tmp_path, body, f"GRADIENT_WIRE={values}", name=name, breaks=True)

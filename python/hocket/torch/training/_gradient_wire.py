@@ -15,7 +15,7 @@ import functools
 import math
 import os
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -25,7 +25,7 @@ from torch import Tensor
 from ... import _values
 from ..._weak import WeakTable
 from .. import _patches
-from .._errors import Invalid
+from .._errors import Invalid, Mismatch
 from ..backend._group import _backend_for
 from ..extension._build_lock import report
 from ..optimization import _fsdp_distributed
@@ -148,6 +148,15 @@ def _reduce(
 _DDP = "DDP's all_reduce"
 
 
+@contextlib.contextmanager
+def _naming_the_variable() -> Iterator[None]:
+    try:
+        yield
+    except Mismatch as error:  # about sizes that the program has never seen
+        error.args = (f"{error}\nCheck that all ranks have {VARIABLE}={_setting}",)
+        raise
+
+
 class _Hook:
     """The communication hook of one reducer. The model does not list it, so no pickle has it."""
 
@@ -185,12 +194,13 @@ class _Hook:
         ]
         return _reduce(_DDP, group, codec, buffer, buffer, layout, op)
 
+    @_naming_the_variable()
     def _start_low_rank(self, low_rank: LowRank, bucket: Any, divisor: int) -> Any:
         group = self.model.process_group
         if not _codec_for_buffer(_DDP, group, bucket.buffer(), _has_siblings(group)):
             return low_rank.follow(bucket, group.allreduce([bucket.buffer().div_(divisor)]))
         if not all(map(is_small, bucket.parameters())):
-            _say_lossy(_DDP, f"low-rank factors and {CODEC}")
+            _say_lossy(_DDP, low_rank.summary)
         return low_rank.start(bucket, _backend_for(group, _CPU), divisor)
 
     def run(self, bucket: Any) -> Any:
@@ -203,7 +213,9 @@ class _Hook:
         work = self._start(bucket, divisor)
         if is_in_backward and bucket.is_last():
             # DDP waits next, but `then` would turn an error such as PeerLost into RuntimeError.
-            torch.autograd.Variable._execution_engine.queue_callback(work.wait)
+            torch.autograd.Variable._execution_engine.queue_callback(
+                _naming_the_variable()(work.wait)
+            )
         return work.get_future().then(lambda done: done.value()[0])
 
 

@@ -11,6 +11,7 @@ A step with a non-finite gradient clears the residuals, because the program will
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import math
 import weakref
 from collections import deque
@@ -24,7 +25,7 @@ from torch import Tensor
 from ..backend._group import Part
 from ._gradient_parts import BLOCKS
 from ._last_bucket import after_last_bucket
-from ._power_sgd import Matrix, choose_rank, matrix_shape
+from ._power_sgd import Matrix, choose_rank
 from ._sibling_groups import RANK_ORDER
 from ._usage import Usage
 from ._wire import _is_finite, is_small
@@ -40,14 +41,18 @@ _MIN_BUCKET_BYTES = 1 << 20
 @contextlib.contextmanager
 def overlapping_buckets(model: Any, parameters: list[Tensor]) -> Iterator[None]:
     """Shrinks the default buckets of a new reducer. A small model's only one overlaps nothing."""
-    size = model.bucket_bytes_cap
+    changes: dict[str, Any] = {}
     if getattr(model, "bucket_bytes_cap_default", False):
         stage = sum(parameter.nbytes for parameter in parameters) // _STAGES
-        model.bucket_bytes_cap = min(size, max(stage, _MIN_BUCKET_BYTES))
+        changes["bucket_bytes_cap"] = min(model.bucket_bytes_cap, max(stage, _MIN_BUCKET_BYTES))
+        if config := getattr(model, "_bucket_config", None):  # newer releases have both
+            changes["_bucket_config"] = dataclasses.replace(config, **changes)
+    originals = {name: getattr(model, name) for name in changes}  # for pickles
+    vars(model).update(changes)
     try:
         yield
     finally:
-        model.bucket_bytes_cap = size  # which pickles have
+        vars(model).update(originals)
 
 
 class _Parameter:
@@ -55,11 +60,7 @@ class _Parameter:
 
     def __init__(self, tensor: Tensor, asked_rank: int, may_be_unused: bool) -> None:
         self.tensor, self.size = tensor, tensor.numel() * (1 + tensor.is_complex())
-        self.matrix: Matrix | None = None
-        if not is_small(tensor) and not tensor.is_complex():
-            shape = matrix_shape(tensor)
-            if rank := choose_rank(shape, asked_rank):
-                self.matrix = Matrix(shape, rank)
+        self.matrix = Matrix(tensor, rank) if (rank := choose_rank(tensor, asked_rank)) else None
         self.usage = Usage(tensor) if self.matrix and may_be_unused else None
 
     def clear_residual(self) -> None:
@@ -136,7 +137,7 @@ class _Bucket:
             self._is_used[i] = not usage or usage.take(self._gradients[i])
             if self._is_used[i]:
                 matrix.add(self._gradients[i], divisor)
-            matrix.write_first(next(pieces), next(pieces))
+            matrix.write_first(self._gradients[i], next(pieces), next(pieces))
         self._users.copy_(torch.tensor([*self._is_used.values()], device="cpu"))
         self._first.start_sum(backend)
 
@@ -181,6 +182,8 @@ class LowRank:
     def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
         self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
         self._stage_size = sum(parameter.numel() for parameter in parameters) // _STAGES
+        count = sum(bool(choose_rank(parameter, rank)) for parameter in parameters)
+        self.summary = f"low-rank factors for {count} of {len(parameters)} parameters, in {CODEC}"
         self._parameters: dict[Tensor, _Parameter] = {}
         self._buckets: dict[int, _Bucket] = {}
         self._issued = 0  # elements

@@ -21,15 +21,19 @@ import torch
 from torch import Tensor
 
 from ..._library import library
+from ._wire import is_small
 
 MAX_RANK = 256  # of hk_tool_factor_round
 _DEFAULT_RANKS = range(16, 33)
 _SIDE_PER_RANK = 32
 _MIN_ROWS = 64  # fewer are merged with the next dimension, as for stacked experts
 _TABLE_ASPECT = 4  # a matrix with more rows per column may be an embedding table
+# Clipping limits a spike to one step, but its residual would dominate the next twenty. So weights
+# this much larger than a decaying maximum of the earlier ones leave no residual.
+_SPIKE_RATIO, _DECAY = 10, 0.99
 
 
-def matrix_shape(parameter: Tensor) -> tuple[int, int]:
+def _shape(parameter: Tensor) -> tuple[int, int]:
     """Returns the rows and columns of its gradient in a bucket, which keeps its memory order."""
     sizes = [size for _, size in sorted(zip(parameter.stride(), parameter.shape)) if size > 1]
     rows = sizes.pop()
@@ -38,10 +42,12 @@ def matrix_shape(parameter: Tensor) -> tuple[int, int]:
     return rows, math.prod(sizes)
 
 
-def choose_rank(shape: tuple[int, int], asked: int) -> int:
-    """Returns 0 unless the factors are at most half of the matrix. ``asked`` may be 0 too."""
-    default = min(max(min(shape) // _SIDE_PER_RANK, _DEFAULT_RANKS[0]), _DEFAULT_RANKS[-1])
-    rank = asked or default
+def choose_rank(parameter: Tensor, asked: int) -> int:
+    """Returns 0 unless the factors are at most half of the gradient. ``asked`` may be 0 too."""
+    if is_small(parameter) or parameter.is_complex():
+        return 0
+    shape = _shape(parameter)
+    rank = asked or min(max(min(shape) // _SIDE_PER_RANK, _DEFAULT_RANKS[0]), _DEFAULT_RANKS[-1])
     return rank if 2 * rank * sum(shape) <= math.prod(shape) else 0
 
 
@@ -52,13 +58,14 @@ def _round(factor: Tensor) -> None:
 class Matrix:
     """One rank's state. The caller sums the flat f32 messages in place, between the calls."""
 
-    def __init__(self, shape: tuple[int, int], rank: int) -> None:
-        self.residual = torch.zeros(shape, dtype=torch.float32, device="cpu")
+    def __init__(self, parameter: Tensor, rank: int) -> None:
+        self.residual = torch.zeros(shape := _shape(parameter), dtype=torch.float32, device="cpu")
         self._rank, (short, long) = rank, sorted(shape)
         self._warm_start = self.residual.new_empty(rank, long)
         self._random = torch.Generator("cpu").manual_seed(0)
         self._warm_start.normal_(std=long**-0.5, generator=self._random)
         self._rows: Tensor | None = None  # of a table, if they are sent in place of the weights
+        self._usual_norm = 0.0  # of this rank's weights
         is_table = shape[0] > _TABLE_ASPECT * shape[1]
         # A table's first message also counts the ranks that have a nonzero gradient in each row.
         self.first_sizes = rank * short, long * is_table
@@ -70,14 +77,15 @@ class Matrix:
     def add(self, gradient: Tensor, divisor: int) -> None:
         self.residual.view(-1).add_(gradient, alpha=1 / divisor)
 
-    def write_first(self, basis: Tensor, counts: Tensor) -> None:
+    def write_first(self, gradient: Tensor, basis: Tensor, counts: Tensor) -> None:
         self._basis, self._counts = basis.view(self._rank, -1), counts
         torch.mm(self._warm_start, self._tall(self.residual), out=self._basis)
         if len(counts):
-            torch.linalg.vector_norm(self.residual, dim=1, out=counts).ne_(0)
+            rows = gradient.view_as(self.residual)
+            torch.linalg.vector_norm(rows, dim=1, dtype=torch.float32, out=counts).ne_(0)
 
     def second_size(self) -> int:
-        """Selects a table's nonzero rows if they are no larger than its weights."""
+        """Selects a table's changed rows if they are no larger than its weights."""
         size = self.residual.shape[1] * int(self._counts.count_nonzero())
         is_sparse = len(self._counts) > 0 and size <= self.max_second_size
         self._rows = self._counts.nonzero().view(-1) if is_sparse else None
@@ -94,7 +102,14 @@ class Matrix:
         library().free.hk_tool_factor_orthonormalize(basis.data_ptr(), *basis.shape)
         _round(basis)
         self._second = torch.mm(basis, tall.T, out=message.view(self._rank, -1))
-        tall.addmm_(self._second.T, basis, alpha=-1)
+        norm = float(torch.linalg.vector_norm(self._second))
+        limit = _SPIKE_RATIO * self._usual_norm or math.inf
+        if norm < limit:
+            tall.addmm_(self._second.T, basis, alpha=-1)
+        else:
+            self.residual.zero_()
+        if math.isfinite(norm):
+            self._usual_norm = max(_DECAY * self._usual_norm, min(norm, limit))
 
     def write_result(self, gradient: Tensor) -> None:
         """Equal messages give equal bits on any CPU."""
