@@ -80,7 +80,7 @@ def test_straggler_among_bursty_loaders(model, tmp_path):
 def live_trace(tmp_path_factory):
     """Replaces the program of the `trace` fixture."""
 
-    def run(rate, wire):
+    def run(rate, wire, tokens=4000):
         torch = pytest.importorskip("torch")
         compress_by_variable = pytest.importorskip("hocket.torch").compress_by_variable
         dist, folder = torch.distributed, tmp_path_factory.mktemp("trace")
@@ -90,13 +90,13 @@ def live_trace(tmp_path_factory):
             compress_by_variable()  # torch was imported before the variable was set
             dist.init_process_group("hocket", f"file://{folder}.store", rank=rank, world_size=2)
             layers = [torch.nn.Linear(512, 512) for _ in range(4)]
-            net = torch.nn.Sequential(torch.nn.Embedding(4000, 512), *layers)
+            net = torch.nn.Sequential(torch.nn.Embedding(tokens, 512), *layers)
             net = torch.nn.parallel.DistributedDataParallel(net)
             optimizer = torch.optim.SGD(net.parameters(), 0.01)
             for _ in range(12):
                 time.sleep(0.05)
                 optimizer.zero_grad()
-                net(torch.randint(4000, (16,))).square().mean().backward()
+                net(torch.randint(tokens, (16,))).square().mean().backward()
                 optimizer.step()
             dist.destroy_process_group()
 
@@ -112,7 +112,7 @@ def live_trace(tmp_path_factory):
 
 def test_ddp_on_a_slow_link(trace):  # noqa: F811
     checks = doctor(trace("200mbit", "off"))
-    expect(checks, "compression", "problem", "as f32", "WIRE=lowrank,", "as fast as with fp8")
+    expect(checks, "compression", "problem", "as f32", "WIRE=lowrank,", "fp8 is more exact")
 
 
 def test_ddp_with_fp8_on_a_slow_link(trace):  # noqa: F811
@@ -124,6 +124,7 @@ def test_ddp_where_fp8_suffices(trace):  # noqa: F811
 
 
 def test_ddp_with_low_rank(trace):  # noqa: F811
-    checks = doctor(trace("20mbit", "lowrank"))
-    expect(checks, "compression", "ok", "as low-rank factors in fp8")
+    checks = doctor(trace("20mbit", "lowrank", 512))  # all buckets are alike
+    expect(checks, "compression", "ok", "as low-rank factors")
     expect(checks, "bucket-size", "skipped", "low-rank")
+    expect(checks, "accumulation", checks["accumulation"]["verdict"], r"\(9 steps")

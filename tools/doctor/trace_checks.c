@@ -126,23 +126,9 @@ static const char *without_gradients(const trace_checker *c)
     return c->gradients.largest ? NULL : "the steps have no reduction of 1 KiB of floats or more";
 }
 
-/* Returns the size of DDP's reductions in a step over that of its parameters, or 0 if unknown. */
-static double ddp_share(const trace_checker *c)
-{
-    const trace_training *t = &c->analysis->training;
-    const double parameter_bytes = (double)t->counters[COUNTER_PARAMETER_BYTES];
-    const bool is_ddp = trace_is_ddp(t, c->analysis->ranks) && c->gradients.consecutive;
-    return is_ddp && parameter_bytes > 0 ? c->gradients.bytes / parameter_bytes : 0;
-}
-
-static bool is_factored(const trace_checker *c)
-{
-    return ddp_share(c) > 0 && ddp_share(c) < 0.5 && trace_codec(c->gradients.largest);
-}
-
 static const char *without_buckets(const trace_checker *c)
 {
-    if (is_factored(c)) return "the gradients are sent as low-rank factors";
+    if (c->steps.is_factored) return "the gradients are sent as low-rank factors";
     if (c->gradients.largest && !c->gradients.consecutive)
         return "the gradients are not reduced by consecutive all_reduces, as with FSDP";
     return without_gradients(c);
@@ -432,28 +418,34 @@ static void check_overlap(trace_checker *c, checklist_item *item)
                      change.bucket_bytes / MIB, change.bucket_bytes);
 }
 
-/* Returns whether it has advised that. Training may need more steps, so it must clearly beat fp8.
- */
-static bool advise_low_rank(trace_checker *c, checklist_item *item)
+/* Returns whether it has. Training may then need more steps, so it must clearly beat fp8. */
+static bool advise_low_rank(trace_checker *c, checklist_item *item, const char *codec)
 {
-    if (ddp_share(c) < 0.75) return false; /* as with a communication hook that converts them */
-    const uint64_t *counters = c->analysis->training.counters;
-    const double cores = (double)hki_min(counters[COUNTER_THREADS], counters[COUNTER_CPUS]);
+    const trace_training *t = &c->analysis->training;
+    const double parameter_bytes = (double)t->counters[COUNTER_PARAMETER_BYTES];
+    /* Fewer bytes are factors already, or a communication hook has converted them. */
+    if (!trace_is_ddp(t, c->analysis->ranks) || !c->gradients.consecutive || parameter_bytes <= 0 ||
+        c->gradients.bytes < 0.75 * parameter_bytes)
+        return false;
+    const double cores = (double)hki_min(t->counters[COUNTER_THREADS], t->counters[COUNTER_CPUS]);
     const trace_change low_rank = {.wire = "fp8", .low_rank_ns = LOW_RANK_NS / fmax(1, cores)};
-    const trace_gain gain = gain_of(c, low_rank);
-    const trace_gain fp8 = gain_of(c, (trace_change){.wire = "fp8"});
-    const trace_gain rival = gain_of(
-        c, (trace_change){.wire = "fp8", .bucket_bytes = c->advised.bucket_bytes});
+    const trace_change fp8 = {.wire = codec ? NULL : "fp8",
+                              .bucket_bytes = c->advised.bucket_bytes};
+    const trace_gain gain = gain_of(c, low_rank), rival = gain_of(c, fp8);
     if (!worthwhile(gain_over(gain, rival), WORTHWHILE_LOSSY) ||
         !judge(item, gain, WORTHWHILE_LOSSY))
         return false;
     c->advised.wire = low_rank.wire;
     c->advised.low_rank_ns = low_rank.low_rank_ns;
+    char alternative[64] = "";
+    if (!codec)
+        snprintf(alternative, sizeof alternative, "; fp8 is more exact, with a speedup of %.2f",
+                 rival.speedup);
     checklist_remedy(item,
-                     "set HOCKET_GRADIENT_WIRE=lowrank, and register no communication hook. A step "
-                     "is then %.2f times as fast as with fp8, which is more exact. Training may "
-                     "need more steps, so compare the loss (docs/guides/slow-networks.md)",
-                     gain.speedup / fp8.speedup);
+                     "set HOCKET_GRADIENT_WIRE=lowrank, and register no communication hook. "
+                     "Training may need more steps, so compare the loss "
+                     "(docs/guides/slow-networks.md)%s",
+                     alternative);
     return true;
 }
 
@@ -464,13 +456,12 @@ static void check_compression(trace_checker *c, checklist_item *item)
         skip(item, "the hosts are in one site (HOCKET_SITE), where no codec applies"))
         return;
     const hk_tool_event *e = c->gradients.largest;
-    const char *codec = trace_codec(e);
-    checklist_set(item, CHECKLIST_OK, "gradients are sent as %s%s, at %.3g Gbit/s per %s",
-                  is_factored(c) ? "low-rank factors in " : "",
+    const char *codec = c->steps.is_factored ? "low-rank factors" : trace_codec(e);
+    checklist_set(item, CHECKLIST_OK, "gradients are sent as %s, at %.3g Gbit/s per %s",
                   codec ? codec : hk_dtype_name(e->dtype), 8 / c->network.byte_ns,
                   c->network.is_uplink_bound ? "uplink" : "host");
     if (e->dtype != HK_F32 && e->dtype != HK_F16 && e->dtype != HK_BF16) return;
-    if (advise_low_rank(c, item) || codec) return;
+    if (advise_low_rank(c, item, codec) || codec) return;
     const trace_gain fp8 = gain_of(c, (trace_change){.wire = "fp8"});
     const trace_gain half = e->dtype == HK_F32 ? gain_of(c, (trace_change){.wire = "bf16"})
                                                : (trace_gain){1, 1};

@@ -36,8 +36,9 @@ typedef struct trace_steps {
     uint32_t ranks;
     trace_step *sample; /* evenly spread over the regular steps */
     size_t nsample, regular;
-    size_t longest; /* collectives of a sampled step */
-    double step_ns; /* from the first regular step to the last, divided by `regular` */
+    size_t longest;   /* collectives of a sampled step */
+    double step_ns;   /* from the first regular step to the last, divided by `regular` */
+    bool is_factored; /* the gradients are sent as low-rank factors */
 } trace_steps;
 
 /* Returns NULL, or why there are no steps. The caller always frees `collectives` and `sample`. */

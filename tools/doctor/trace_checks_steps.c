@@ -330,6 +330,48 @@ static void list_steps(const trace_search *search, const trace_cycles *cycles)
     if (s->regular >= TRACE_MIN_STEPS) keep_sample(s);
 }
 
+/* Low-rank factors have no cycle: their sizes vary, and the two rounds of the buckets interleave.
+ * So the optimizer marks the steps. They are dropped unless they are small, and encoded. */
+static void list_factored_steps(const trace_job *job, const trace_rank *rank, trace_steps *s)
+{
+    size_t n;
+    trace_use *events = trace_events(job, job->files[s->collectives->uses->file].owner,
+                                     HK_EVENT_COUNTER, HK_EVENT_COUNTER, &n);
+    trace_collective *c = s->collectives, *before = NULL, *last = NULL;
+    double bytes = 0;
+    bool is_encoded = false;
+    s->sample = tool_alloc(n * sizeof *s->sample);
+    for (size_t i = 0; i < n; i++, before = last) {
+        if (strcmp(events[i].event->name, "step") != 0) continue;
+        for (; c < s->collectives + s->ncollectives &&
+               c->uses->event->begin_ns < events[i].event->begin_ns;
+             c++) {
+            if (!is_large_reduction(c)) continue;
+            last = c;
+            is_encoded |= trace_codec(c->uses->event) != NULL;
+            bytes += before ? (double)c->uses->event->bytes : 0;
+        }
+        if (before && last > before)
+            s->sample[s->regular++] = (trace_step){before + 1, (size_t)(last - before)};
+    }
+    free(events);
+    s->is_factored = is_encoded && s->regular >= TRACE_MIN_STEPS &&
+                     2 * bytes <
+                         (double)(s->regular * rank->training.counters[COUNTER_PARAMETER_BYTES]);
+    if (!s->is_factored) {
+        free(s->sample);
+        s->sample = NULL;
+        s->regular = 0;
+        return;
+    }
+    for (const trace_step *step = s->sample; step < s->sample + s->regular; step++) {
+        const size_t end = (size_t)(step->first - s->collectives) + step->n;
+        mark_gradients(&s->collectives[end - step->n], &s->collectives[end - 1],
+                       end == s->ncollectives);
+    }
+    keep_sample(s);
+}
+
 static void choose_markers(trace_search *search)
 {
     const trace_steps *s = search->steps;
@@ -349,6 +391,8 @@ const char *trace_steps_find(const trace_job *job, const trace_analysis *analysi
                                        : "the trace has no collectives of several ranks";
     const trace_rank *rank = &analysis->ranks[job->files[s->collectives->uses->file].owner];
     find_waits(s, &rank->exposed);
+    if (trace_is_ddp(&rank->training, rank)) list_factored_steps(job, rank, s);
+    if (s->is_factored) return s->step_ns > 0 ? NULL : "the steps take no time";
     const size_t capacity = s->ncollectives + 1;
     trace_search search = {.steps = s,
                            .rank = rank,
