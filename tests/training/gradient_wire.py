@@ -26,6 +26,7 @@ import testbed  # noqa: E402
 
 HOSTS = {"text": 2, "images": 4}
 PARTS = ["frameworks", *HOSTS, "lowrank"]
+# TASK:OPTIMIZER[:SEEDS]
 LOW_RANK_RUNS = "pythia:AdamW pythia:SGD images:AdamW scratch:AdamW gpt:AdamW:1".split()
 LOW_RANK_STEPS = 300
 OPTIMIZERS = ["AdamW", "SGD"]
@@ -73,17 +74,17 @@ def fine_tune(command: list[object], hosts: int, seed: int, wire: str) -> tuple[
     return loss, sent
 
 
-def prepare(client: clients.Client, task: str) -> tuple[list[object], float]:
+def prepare(build: Path, task: str) -> tuple[list[object], float]:
     """Downloads the model. Returns the script's command, and the loss before training."""
-    client.install()
+    (client := clients.find(build)["transformers_trainer"]).install()
     command: list[object] = [client.place / "venv/bin/python", HERE / "fine_tune.py", task]
     done = job.run(command, clients.NO_TELEMETRY, timeout_s=LIMIT_S)
     assert done.returncode == 0, done.stdout
     return command, float(word_after("held-out", done.stdout))
 
 
-def check_loss(client: clients.Client, task: str, optimizer: str, wires: list[str]) -> None:
-    command, initial = prepare(client, task)
+def check_loss(build: Path, task: str, optimizer: str, wires: list[str]) -> None:
+    command, initial = prepare(build, task)
     print(f"{task}, {optimizer}, {HOSTS[task]} hosts: initial loss {initial:.4f}", flush=True)
     command.append(optimizer)
     exact = sorted((*fine_tune(command, HOSTS[task], seed, "off"), seed) for seed in range(3))
@@ -94,8 +95,8 @@ def check_loss(client: clients.Client, task: str, optimizer: str, wires: list[st
         assert lowest <= loss <= highest and sent < exact_bytes / 2
 
 
-def check_low_rank(client: clients.Client, task: str, optimizer: str, seeds: str = "3") -> bool:
-    command, initial = prepare(client, task)
+def check_low_rank(build: Path, task: str, optimizer: str, seeds: str = "3") -> bool:
+    command, initial = prepare(build, task)
     print(f"{task}, {optimizer}, 2 hosts: initial loss {initial:.4f}", flush=True)
     command += [optimizer, "--steps", LOW_RANK_STEPS]
     exact, low_rank = (
@@ -115,23 +116,20 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--optimizers", nargs="+", choices=OPTIMIZERS, default=OPTIMIZERS)
     parser.add_argument("--wires", nargs="+", default=["fp8", "int8"])
-    parser.add_argument(
-        "--lowrank", nargs="+", default=LOW_RANK_RUNS, help="TASK:OPTIMIZER[:SEEDS]"
-    )
+    parser.add_argument("--lowrank", nargs="+", default=LOW_RANK_RUNS)
     args = parser.parse_args()
-    known = clients.find(args.build.resolve())
+    known = clients.find(build := args.build.resolve())
     if "frameworks" in args.only:
         for name in "lightning_digits", "transformers_trainer", "accelerate_script":
             for wire in *args.wires, "lowrank":
                 check_framework(known[name], wire)
     if set(args.only) != {"frameworks"}:
         testbed.create(max(HOSTS.values()))
-    client = known["transformers_trainer"]
     for task in filter(args.only.__contains__, HOSTS):
         for optimizer in args.optimizers:
-            check_loss(client, task, optimizer, args.wires)
+            check_loss(build, task, optimizer, args.wires)
     if "lowrank" in args.only:
-        failed = [run for run in args.lowrank if not check_low_rank(client, *run.split(":"))]
+        failed = [run for run in args.lowrank if not check_low_rank(build, *run.split(":"))]
         assert not failed, f"lowrank has lost too much in {failed}"
 
 
