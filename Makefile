@@ -141,8 +141,8 @@ wire: all
 	@scripts/setup lab
 	@bench/training/wire --build $(BUILD_DIR) $(ARGS)
 
-# make gradient-wire [ARGS="--only frameworks text images lowrank"]: Lightning, Accelerate, Trainer
-# and pretrained models train with HOCKET_GRADIENT_WIRE. Needs root and Hugging Face.
+# make gradient-wire [ARGS="--only frameworks text images lowrank"]: Lightning, Trainer and
+# pretrained models train with HOCKET_GRADIENT_WIRE. Needs root and Hugging Face.
 gradient-wire: all
 	@scripts/setup lab
 	@scripts/with_torch $(BUILD_DIR) tests/training/gradient_wire.py $(BUILD_DIR) $(ARGS)

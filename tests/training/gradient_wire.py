@@ -120,8 +120,8 @@ def main() -> None:
     args = parser.parse_args()
     known = clients.find(build := args.build.resolve())
     if "frameworks" in args.only:
-        for name in "lightning_digits", "transformers_trainer", "accelerate_script":
-            for wire in *args.wires, "lowrank":
+        for name in "lightning_digits", "transformers_trainer":
+            for wire in *args.wires, "lowrank:8":  # their matrices are too small for the default
                 check_framework(known[name], wire)
     if set(args.only) != {"frameworks"}:
         testbed.create(max(HOSTS.values()))

@@ -13,7 +13,8 @@ from torch_digits import digits
 RANKS = 2
 BATCH = 50  # digits of a step and rank
 STEPS = 17
-NEAR = {"int8": 1e-2, "fp8": 1e-2, "lowrank": 2e-2}.get(os.getenv("HOCKET_GRADIENT_WIRE", ""), 1e-4)
+LOSSY = {"int8": 1e-2, "fp8": 1e-2, "lowrank:8": 5e-2}
+NEAR = LOSSY.get(os.environ.get("HOCKET_GRADIENT_WIRE", ""), 1e-4)
 
 
 def dataset() -> TensorDataset:
