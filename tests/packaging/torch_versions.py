@@ -81,7 +81,7 @@ def check(build, release, wheel, tests):
     variables = {"GLOO_SOCKET_IFNAME": "lo", "RES_OPTIONS": "timeout:1 attempts:1"}
     variables["HOCKET_TORCH_CACHE"] = str(python.parents[1] / "extension")
     run_readme(python, backend, variables)
-    names = TESTS[backend].split() + ["shrink"] * (int(release[2:]) >= 10)
+    names = [*TESTS[backend].split(), "low_rank"] + ["shrink"] * (int(release[2:]) >= 10)
     names += ["reconfigure"] * (int(release[2:]) >= 14)
     patterns = [f"tests/python/test_torch_{name}.py" for name in tests or names]
     files = sorted(file for pattern in patterns for file in ROOT.glob(pattern))

@@ -11,6 +11,7 @@ import sys
 import time
 import weakref
 from pathlib import Path
+from unittest import mock
 
 import job
 import pytest
@@ -29,7 +30,7 @@ from torch.utils.checkpoint import checkpoint  # noqa: E402
 
 import hocket.torch  # noqa: E402
 from hocket._library import library  # noqa: E402
-from hocket.torch.training import _power_sgd  # noqa: E402
+from hocket.torch.training import _low_rank, _power_sgd  # noqa: E402
 
 # Neighbors differ greatly in magnitude. THIN is too thin to factor.
 TALL, VECTOR, WIDE, THIN, CONV, TINY = SHAPES = (
@@ -328,11 +329,12 @@ def test_buckets_are_sent_during_the_backward_pass(tmp_path: Path, finds):
     def body(_rank):
         layers = nn.Sequential(*(nn.Linear(512, 512, bias=False) for _ in range(8)))
         model, counts = DDP(layers, find_unused_parameters=finds), []
-        issued = dist.group.WORLD._get_sequence_number_for_group
-        layers[0].weight.register_hook(lambda _: counts.append(issued() - before))
-        for _ in range(3):
-            loss, before = model(torch.ones(512)).sum(), issued()
-            loss.backward()
+        spy = {"autospec": True, "side_effect": _low_rank._Message.start_sum}
+        with mock.patch.object(_low_rank._Message, "start_sum", **spy) as sums:
+            layers[0].weight.register_hook(lambda _: counts.append(sums.call_count))
+            for _ in range(3):
+                sums.reset_mock()
+                model(torch.ones(512)).sum().backward()
         assert counts[-1] == 7 + 6  # the first and the second all_reduces
         assert model.bucket_bytes_cap == 25 << 20
 
@@ -413,7 +415,7 @@ def test_tensor_parallel_replicas_stay_equal(tmp_path: Path, hosts, name, more, 
 
 def test_only_factors_cross_the_uplinks(tmp_path: Path):
     def body(rank):
-        model, given = DDP(Given([(1024, 1024)]), init_sync=False), torch.randn(1024, 1024)
+        model, given = DDP(Given([(1024, 1024)])), torch.randn(1024, 1024)
         step(model, [given])
         dist.barrier()
         before = testbed.crossed_bytes()
