@@ -335,7 +335,7 @@ def test_buckets_are_sent_during_the_backward_pass(tmp_path: Path, finds):
             for _ in range(3):
                 sums.reset_mock()
                 model(torch.ones(512)).sum().backward()
-        assert counts[-1] == 7 + 6  # the first and the second all_reduces
+        assert counts[-1] == 7 + 5  # the first and the second all_reduces
         assert model.bucket_bytes_cap == 25 << 20
 
     launch(tmp_path, body)

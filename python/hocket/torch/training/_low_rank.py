@@ -34,8 +34,8 @@ CODEC = "fp8"
 
 # A bucket's second all_reduce follows once 1 / _STAGES of the model has been issued after it. So
 # with any number of buckets, a backward pass waits for at most about that many round trips.
-_STAGES = 8
-_MIN_BUCKET_BYTES = 1 << 20
+_STAGES = 4
+_DEFAULT_BUCKETS, _MIN_BUCKET_BYTES = 8, 1 << 20
 
 
 @contextlib.contextmanager
@@ -43,8 +43,8 @@ def overlapping_buckets(model: Any, parameters: list[Tensor]) -> Iterator[None]:
     """Shrinks the default buckets of a new reducer. A small model's only one overlaps nothing."""
     changes: dict[str, Any] = {}
     if getattr(model, "bucket_bytes_cap_default", False):
-        stage = sum(parameter.nbytes for parameter in parameters) // _STAGES
-        changes["bucket_bytes_cap"] = min(model.bucket_bytes_cap, max(stage, _MIN_BUCKET_BYTES))
+        share = sum(parameter.nbytes for parameter in parameters) // _DEFAULT_BUCKETS
+        changes["bucket_bytes_cap"] = min(model.bucket_bytes_cap, max(share, _MIN_BUCKET_BYTES))
         if config := getattr(model, "_bucket_config", None):  # newer releases have both
             changes["_bucket_config"] = dataclasses.replace(config, **changes)
     originals = {name: getattr(model, name) for name in changes}  # for pickles
