@@ -29,6 +29,7 @@ static hki_go take_byte(hk_request *t, uint32_t peer, bool *value)
     const void *data;
     const hki_go go = incoming(&t->run, peer, 1, t->run.fingerprint, &data, NULL);
     if (go != HKI_GO) return go;
+    /* NOLINTNEXTLINE(clang-analyzer-core.NullDereference): HKI_GO has set it */
     *value = *(const uint8_t *)data;
     t->run.port->ops->release(t->run.port, peer);
     t->tasks->engine->progress++;
