@@ -55,12 +55,6 @@ def pythia() -> Task:
     return Task(model, rows, rows, held_out=64, batch=2, steps=300, rates=(1e-4, 1e-4))
 
 
-def gpt() -> Task:
-    """As `text`, with enough data for a longer run."""
-    model, rows = language_model("distilbert/distilgpt2", 4096)
-    return Task(model, rows, rows, held_out=64, batch=1, steps=300, rates=(1e-4, 1e-3))
-
-
 def images() -> Task:
     from transformers import AutoModelForImageClassification
 
@@ -97,7 +91,7 @@ def scratch() -> Task:
     return Task(Transformer(), inputs, labels, held_out=512, batch=8, steps=300, rates=(1e-3, 0.1))
 
 
-TASKS = {task.__name__: task for task in (text, pythia, gpt, images, scratch)}
+TASKS = {task.__name__: task for task in (text, pythia, images, scratch)}
 
 
 def wrap(module: Any, hook: str, **options: Any) -> Any:

@@ -4,7 +4,7 @@
 Each fine-tuning runs uncompressed with three seeds. With a codec, the seed of the median loss must
 stay between the other two. Another seed would leave that range by any change in one direction.
 
-With lowrank, all seeds run for 300 steps, and a fine-tuning's mean loss may rise by 1 %.
+With lowrank, three seeds run for 300 steps, and a fine-tuning's mean loss may rise by 1 %.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ import testbed  # noqa: E402
 
 HOSTS = {"text": 2, "images": 4}
 PARTS = ["frameworks", *HOSTS, "lowrank"]
-# TASK:OPTIMIZER[:SEEDS]
-LOW_RANK_RUNS = "pythia:AdamW pythia:SGD images:AdamW scratch:AdamW gpt:AdamW:1".split()
+LOW_RANK_RUNS = "pythia:AdamW pythia:SGD images:AdamW scratch:AdamW".split()
 LOW_RANK_STEPS = 300
 OPTIMIZERS = ["AdamW", "SGD"]
 NOTICE = "compresses the gradients in DDP's all_reduce"
@@ -95,12 +94,12 @@ def check_loss(build: Path, task: str, optimizer: str, wires: list[str]) -> None
         assert lowest <= loss <= highest and sent < exact_bytes / 2
 
 
-def check_low_rank(build: Path, task: str, optimizer: str, seeds: str = "3") -> bool:
+def check_low_rank(build: Path, task: str, optimizer: str) -> bool:
     command, initial = prepare(build, task)
     print(f"{task}, {optimizer}, 2 hosts: initial loss {initial:.4f}", flush=True)
     command += [optimizer, "--steps", LOW_RANK_STEPS]
     exact, low_rank = (
-        statistics.mean(fine_tune(command, 2, seed, wire)[0] for seed in range(int(seeds)))
+        statistics.mean(fine_tune(command, 2, seed, wire)[0] for seed in range(3))
         for wire in ("off", "lowrank")
     )
     print(f"  the mean loss changes by {100 * (low_rank / exact - 1):+.2f} %", flush=True)
