@@ -12,6 +12,7 @@
 #include <string.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
 
 static pthread_once_t once = PTHREAD_ONCE_INIT;
@@ -121,8 +122,13 @@ void hki_log_write(int level, int rank, const char *format, ...)
     char raw[1024], line[1024], host[64], who[16] = "";
     hki_hostname(host);
     if (rank >= 0) snprintf(who, sizeof who, " [%d]", rank);
-    int n = snprintf(raw, sizeof raw, "%s:%d:%ld%s hocket %s ", host, (int)getpid(),
-                     (long)syscall(SYS_gettid), who, level_names[level]);
+    const uint64_t unix_ms = hki_unix_ns() / 1000000;
+    struct tm local = {0};
+    localtime_r(&(time_t){(time_t)(unix_ms / 1000)}, &local);
+    int n = (int)strftime(raw, sizeof raw, "[%F %T", &local);
+    n += snprintf(raw + n, sizeof raw - (size_t)n, ".%03d] %s:%d:%ld%s hocket %s ",
+                  (int)(unix_ms % 1000), host, (int)getpid(), (long)syscall(SYS_gettid), who,
+                  level_names[level]);
     va_list args;
     va_start(args, format);
     vsnprintf(raw + n, sizeof raw - (size_t)n, format, args);

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The log has one line for each event: `host:pid:tid [rank] hocket LEVEL text`. HOCKET_DEBUG and
- * HOCKET_DEBUG_SUBSYS choose what is logged. The function that first detects an error writes its
- * one WARN line. Its callers pass the error on without a line.
+ * The log has one line for each event: `[time] host:pid:tid [rank] hocket LEVEL text`. HOCKET_DEBUG
+ * and HOCKET_DEBUG_SUBSYS choose what is logged. The function that first detects an error writes
+ * its one WARN line. Its callers pass the error on without a line.
  *
  * Any thread may write, with or without a lock. */
 #ifndef HKI_LOG_H
