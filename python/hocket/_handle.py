@@ -179,6 +179,9 @@ class Handle:
         _call_site.set_folders()
         if at and not exiting:
             self.lib.free.hk_tool_python_monitor_start(at, _has_gil())
+            self.lib.free.hk_tool_flight_versions(b"Python %d.%d.%d" % sys.version_info[:3])
+            if version := getattr(sys.modules.get("torch"), "__version__", None):
+                self.lib.free.hk_tool_flight_versions(f"PyTorch {version}".encode())
 
     def name_group(self, name: str, job_ranks: Sequence[int]) -> None:
         if self.at and len(job_ranks) == self.ranks:

@@ -186,6 +186,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_announce_startup": (None, [c_char_p, c_char_p, _I, _I, _I, _I]),
     "hk_tool_flight_creation": (None, [_P, _I, c_char_p]),
     "hk_tool_flight_message": (None, [c_char_p]),
+    "hk_tool_flight_versions": (None, [c_char_p]),
     "hk_tool_flight_store": (None, [c_char_p, c_char_p]),
     "hk_tool_flight_exception": (None, [c_char_p]),
     "hk_tool_name_group": (None, [_P, c_char_p, _P]),

@@ -21,7 +21,8 @@ HK_API hk_status hk_span_begin(hk_comm *comm, const char *name)
     const hk_status status = hki_comm_usable(comm);
     if (status) return status;
     if (!name) return hki_error(comm, HK_INVALID, "hk_span_begin: name is NULL");
-    if (comm->tasks.stats && !hki_stats_span_begin(comm->tasks.stats, name))
+    hki_stats *stats = HKI_STATS(comm->tasks.stats);
+    if (stats && !hki_stats_span_begin(stats, name))
         return hki_error(comm, HK_NO_MEMORY, "hk_span_begin: %d spans are open already: end them",
                          HKI_SPANS_OPEN);
     if (hki_probes_enabled())
@@ -33,7 +34,8 @@ HK_API hk_status hk_span_end(hk_comm *comm)
 {
     const hk_status status = hki_comm_usable(comm);
     if (status) return status;
-    if (comm->tasks.stats && !hki_stats_span_end(comm->tasks.stats))
+    hki_stats *stats = HKI_STATS(comm->tasks.stats);
+    if (stats && !hki_stats_span_end(stats))
         return hki_error(comm, HK_INVALID, "hk_span_end without hk_span_begin in this thread");
     if (hki_probes_enabled()) hki_probe_span_end(comm->routes.shape.uid, comm->routes.shape.rank);
     return HK_OK;

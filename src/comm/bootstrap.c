@@ -6,6 +6,7 @@
 #include "bootstrap/connect_back.h"
 #include "bootstrap/launchers/launch.h"
 #include "bootstrap/stream.h"
+#include "comm/job_log.h"
 #include "comm/links.h"
 #include "diag/log.h"
 #include "control/query.h"
@@ -81,10 +82,8 @@ static void record_begin(const hki_handshake *h, const hki_rendezvous_address *a
 
 static void trace_site(const hk_comm *comm, uint32_t rank)
 {
-    const hki_layout *l = comm->layout;
-    if (!comm->tasks.stats || !(l->sites || l->declares_sites)) return;
-    hki_stats_counter(comm->tasks.stats,
-                      l->declares_sites ? HK_COUNTER_DECLARED_SITE : HK_COUNTER_DETECTED_SITE,
+    if (!comm->tasks.stats || !hki_comm_site_counter(comm)) return;
+    hki_stats_counter(comm->tasks.stats, hki_comm_site_counter(comm),
                       comm->routes.peers[rank]->site);
 }
 
@@ -95,6 +94,10 @@ static void record_end(const hki_handshake *h, const hk_comm *comm)
     hki_recorder_end_bootstrap(&h->engine->recorder, comm != NULL,
                                comm ? comm->routes.peers[h->rank]->link : 0);
     if (comm) trace_site(comm, h->rank);
+    const hki_flight_record *record = h->engine->recorder.record;
+    if (comm && !record->context.log.events.id &&
+        (record->header.job == comm->routes.shape.uid || !record->context.log.events.most_ranks))
+        hki_comm_log_members(comm, HK_FLIGHT_START, "");
     if (comm) hki_recorder_no_quorum(&h->engine->recorder, HK_FLIGHT_HAS_QUORUM, 0, 0);
     if (comm)
         comm->peer_block->peer_file = hki_query_publish(&h->engine->recorder, &comm->routes,

@@ -187,8 +187,8 @@ static void drain(hki_poller *p)
     hki_comm_handle_fault(comm);
 }
 
-static const hki_poller_ops poller_ops = {progress, check,        unsent,    lost,
-                                          needed,   free_retired, linger_us, drain};
+static const hki_poller_ops poller_ops = {
+    progress, check, unsent, lost, needed, free_retired, linger_us, drain, hki_comm_set_live_trace};
 
 static void warn_ignored_settings(void)
 {
@@ -275,6 +275,7 @@ hk_status hki_comm_create(hk_comm **out, hki_engine *e, const hki_settings *sett
     comm->poller.tasks = &comm->tasks;
     comm->tasks.poller = &comm->poller;
     hki_poller_add(e, &comm->poller);
+    if (e->recorder.live.is_on) hki_comm_set_live_trace(&comm->poller, true);
     hki_lock_give(&e->lock);
     take_engine(e);
     *out = comm;

@@ -10,6 +10,7 @@
 #define HKI_COMM_H
 
 #include "comm/peer_block.h"
+#include "comm/stats.h"
 #include "failure/failure.h"
 #include "os/clock.h"
 #include "os/os.h"
@@ -130,11 +131,6 @@ const char *hki_wire_objection(const hk_comm *, hki_op, hki_wire *);
 /* Sets the codec of a call that is described otherwise. asked: the call's own, or NULL. HK_INVALID,
  * HK_UNSUPPORTED with text. */
 hk_status hki_wire_choose(hk_comm *, const char *asked, hki_wish, hki_call *);
-
-/* ---- stats.c; the lock is held */
-void hki_comm_stats_open(hk_comm *);  /* before anybody knows it */
-void hki_comm_stats_close(hk_comm *); /* its ports are still there */
-void hki_comm_stats(const hk_comm *, hk_stats_t *);
 
 /* ---- error.c: the sentence of a failure, kept per communicator and, without one, per thread. The
  * lock need not be held */

@@ -53,7 +53,7 @@ void hki_comm_stats(const hk_comm *comm, hk_stats_t *out)
     out->encoded_bytes = e->bytes;
     out->encoding_ns = e->ns;
     out->encoding_error = e->values > 0 ? sqrt(e->losses / e->values) : 0;
-    if (!comm->tasks.stats) return;
+    if (!comm->tasks.stats || comm->tasks.stats->is_only_live) return;
     hki_stats_read(comm->tasks.stats, out);
     out->progress_cpu_ns = hki_progress_cpu_ns(comm->engine) +
                            hki_workers_cpu_ns(&comm->engine->workers);
@@ -75,9 +75,71 @@ static uint32_t link_mb_per_s(const hk_comm *comm)
     return probed ? probed : (uint32_t)hki_min(paced * comm->tasks.local_ranks, UINT32_MAX);
 }
 
+const char *hki_comm_site_counter(const hk_comm *comm)
+{
+    if (comm->layout->declares_sites) return HK_COUNTER_DECLARED_SITE;
+    return comm->layout->sites ? HK_COUNTER_DETECTED_SITE : NULL;
+}
+
+static void join_live_trace(hk_comm *comm)
+{
+    hki_tasks *tasks = &comm->tasks;
+    const hk_tool_trace head = trace_head(comm);
+    if (!tasks->stats && !tasks->record.live_stats &&
+        (tasks->record.live_stats = hki_stats_new(false, NULL, &head)))
+        tasks->record.live_stats->is_only_live = true;
+    hki_stats *s = tasks->stats ? tasks->stats : tasks->record.live_stats;
+    const int index = s ? hki_live_trace_add_comm(&comm->engine->recorder.live, &head) : -1;
+    if (index < 0) return;
+    s->before_live = (hk_stats_t){0};
+    hki_routes_stats(&comm->routes, &s->before_live);
+    hki_stats_set_live(s, &comm->engine->recorder.live, index);
+    __atomic_store_n(&tasks->stats, s, __ATOMIC_RELEASE);
+}
+
+static void put_live(const hki_stats *s, uint32_t kind, const char *name, uint64_t value)
+{
+    hk_tool_event e = {.kind = kind, .bytes = value};
+    e.begin_ns = e.started_ns = e.end_ns = hki_now_ns();
+    if (!name) return;
+    snprintf(e.name, sizeof e.name, "%s", name);
+    hki_live_trace_put(s->live, s->live_comm, &e);
+}
+
+static void leave_live_trace(hk_comm *comm)
+{
+    hki_stats *s = comm->tasks.stats;
+    hk_stats_t now = {0};
+    if (!s || !s->live) return;
+    hki_routes_stats(&comm->routes, &now);
+    for (size_t i = 0; i < HKI_COUNT(now.links); i++)
+        put_live(s, HK_EVENT_SENT, now.links[i].transport,
+                 now.links[i].bytes_sent - s->before_live.links[i].bytes_sent);
+    put_live(s, HK_EVENT_COUNTER, HK_COUNTER_SAVED_BYTES,
+             now.saved_bytes - s->before_live.saved_bytes);
+    put_live(s, HK_EVENT_COUNTER, hki_comm_site_counter(comm),
+             comm->routes.peers[comm->routes.shape.rank]->site);
+    hki_live_data *data = s->live->file->at;
+    data->link_mb_per_s = (uint32_t)hki_max(data->link_mb_per_s, link_mb_per_s(comm));
+    hki_stats_set_live(s, NULL, 0);
+    if (s->is_only_live) __atomic_store_n(&comm->tasks.stats, NULL, __ATOMIC_RELEASE);
+}
+
+void hki_comm_set_live_trace(hki_poller *poller, bool on)
+{
+    hk_comm *comm = hki_comm_of(poller);
+    if (!on)
+        leave_live_trace(comm);
+    else if (!comm->settings.unrecorded)
+        join_live_trace(comm);
+}
+
 void hki_comm_stats_close(hk_comm *comm)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
+    leave_live_trace(comm);
+    hki_free(comm->tasks.record.live_stats);
+    comm->tasks.record.live_stats = NULL;
     hki_stats *s = comm->tasks.stats;
     hk_stats_t total = {.size = sizeof total};
     char who[160];

@@ -32,21 +32,31 @@ typedef struct hki_peer_file_header {
 /* Writes the peer file of a bootstrapped communicator. Returns NULL if it needs none, or on
  * failure. Close it before the job is freed. */
 hki_flight_file *hki_query_publish(const hki_recorder *, const hki_routes *, const hki_job *);
-/* Sends the record, as far as the socket takes it without waiting. With keys, it is encrypted.
- */
-void hki_query_reply(hki_recorder *, int fd, uint32_t calls, const hki_noise_keys *);
+/* Sends the reply, as far as the socket takes it without waiting. With keys, it is encrypted. The
+ * numbers are those of hki_query. */
+void hki_query_reply(hki_recorder *, int fd, uint32_t index, uint64_t trace_request,
+                     const hki_noise_keys *);
 
 /* ---- query_client.c */
 /* Returns the number of entries in a peer file, or 0 if the bytes are none. */
 size_t hki_peer_file_parse(const void *bytes, size_t len, hki_peer_file_header *);
 void hki_peer_file_entry_at(const void *bytes, size_t i, hki_peer_file_entry *);
 
+typedef struct hki_query {
+    /* Without a request, the reply is the record, with at most `index` calls. With one, it is that
+     * piece of the live trace. A new request begins the trace, and gets one byte. */
+    uint32_t index;
+    uint64_t trace_request;
+    const uint64_t *tokens; /* of the peers to ask; NULL: all */
+    size_t ntokens;
+} hki_query;
+
 typedef void hki_query_reply_fn(const hk_flight_peer *, const void *reply, size_t len, void *arg);
-/* Asks the remote peers of the running process that writes a record for theirs; only its user can.
- * `token` selects one peer, or all if it is 0. A reply is not parsed. If it is empty, the peer's
- * state tells why: its host accepted the connection (stopped), refused it (dead), or was silent.
+/* Asks the remote peers of the running process that writes a record; only its user can. A reply
+ * is not parsed. If it is empty, the peer's state tells why: its host accepted the connection
+ * (stopped), refused it (dead), or was silent.
  * Returns within the timeout: false if the job authenticates and this process has no libcrypto. */
-bool hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
+bool hki_query_peers(const char *record_path, const hki_query *, uint64_t timeout_us,
                      hki_query_reply_fn *, void *arg);
 
 #endif

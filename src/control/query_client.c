@@ -31,8 +31,8 @@ typedef struct peer_query {
 typedef struct query_client {
     peer_query *queries;
     uint32_t n, capacity, pending;
-    uint64_t token, extra_us;
-    uint32_t calls;
+    const hki_query *query;
+    uint64_t extra_us;
     int epoll;
     hki_query_reply_fn *report;
     void *arg;
@@ -62,6 +62,13 @@ static bool is_listed(const query_client *c, uint32_t n, uint64_t token)
     return false;
 }
 
+static bool is_wanted(const hki_query *query, uint64_t token)
+{
+    for (size_t i = 0; i < query->ntokens; i++)
+        if (query->tokens[i] == token) return true;
+    return !query->tokens;
+}
+
 /* A copied or stale file never causes a connection. */
 static void read_peer_file(const hki_record_file *file, void *arg)
 {
@@ -76,7 +83,7 @@ static void read_peer_file(const hki_record_file *file, void *arg)
     const uint32_t earlier = c->n;
     for (size_t i = 0; i < n && HKI_RESERVE(c->queries, c->n, 1, c->capacity); i++) {
         hki_peer_file_entry_at(bytes, i, &query.entry);
-        if (c->token && c->token != query.entry.peer.token) continue;
+        if (!is_wanted(c->query, query.entry.peer.token)) continue;
         if (!is_listed(c, earlier, query.entry.peer.token)) c->queries[c->n++] = query;
     }
     hki_free(bytes);
@@ -138,7 +145,8 @@ static bool send_query(query_client *c, peer_query *q, query_socket *s, uint64_t
                                    .omits_confirmation = true};
     hki_hello_pack(&(hki_hello){.token = q->entry.peer.token,
                                 .channel = HKI_QUERY_CHANNEL,
-                                .index = c->calls,
+                                .index = c->query->index,
+                                .uid = c->query->trace_request,
                                 .key = q->header.key_name},
                    request.hello);
     const hki_connect_state state = hki_dialer_advance(&s->dialer, s->fd, &request, &s->seal);
@@ -201,18 +209,18 @@ static void read_peer_files(query_client *c, const char *record_path)
     hki_record_file_list(folder, pattern, read_peer_file, c);
 }
 
-bool hki_query_peers(const char *record_path, uint64_t token, uint32_t calls, uint64_t timeout_us,
+bool hki_query_peers(const char *record_path, const hki_query *query, uint64_t timeout_us,
                      hki_query_reply_fn *on_reply, void *arg)
 {
     const uint64_t deadline_us = hki_now_us() + timeout_us;
-    query_client c = {.token = token, .calls = calls, .report = on_reply, .arg = arg};
+    query_client c = {.query = query, .report = on_reply, .arg = arg};
     read_peer_files(&c, record_path);
     if (!c.n) {
         hki_free(c.queries);
         return true;
     }
     const bool can_ask = !c.queries->header.key_name || hki_crypto_load();
-    if (!token) hki_allow_descriptors();
+    if (query->ntokens != 1) hki_allow_descriptors();
     c.epoll = hki_epoll();
     c.pending = c.n;
     for (uint32_t i = 0; i < c.n; i++)

@@ -36,13 +36,26 @@ static void append(void *arg, const void *bytes, size_t n)
     }
 }
 
-void hki_query_reply(hki_recorder *recorder, int fd, uint32_t calls, const hki_noise_keys *keys)
+static void reply_with_trace(hki_recorder *r, uint32_t piece, uint64_t request, query_reply *reply)
+{
+    if (request > hki_recorder_trace_request(r))
+        HKI_STATUS_SET(&r->record->context.log, trace_request, request);
+    if (!r->live.file || request != r->live.request) return append(reply, "", 1);
+    const uint64_t at = (uint64_t)piece * HKI_LIVE_PIECE_BYTES;
+    hki_live_trace_read(&r->live, at, HKI_LIVE_PIECE_BYTES, append, reply);
+}
+
+void hki_query_reply(hki_recorder *recorder, int fd, uint32_t index, uint64_t trace_request,
+                     const hki_noise_keys *keys)
 {
     if (!recorder || !hki_flight_folder(0)) return;
     query_reply reply = {.fd = fd, .seal = keys ? hki_seal_new_small(keys) : NULL};
     if (keys && !reply.seal) return;
     hki_sock_send_buffer(fd, 2 * sizeof(hki_flight_record));
-    hki_recorder_export(recorder, calls, append, &reply);
+    if (trace_request)
+        reply_with_trace(recorder, index, trace_request, &reply);
+    else
+        hki_recorder_export(recorder, index, append, &reply);
     send_piece(&reply);
     hki_seal_free(reply.seal);
 }

@@ -184,7 +184,7 @@ static void on_frame(hki_link *l, const hki_frame *f, const void *payload)
 
 static void on_query(hki_tcp *t, int fd, const hki_hello *hello, const hki_noise_keys *keys)
 {
-    hki_query_reply(t->end.recorder, fd, hello->index, keys);
+    hki_query_reply(t->end.recorder, fd, hello->index, hello->uid, keys);
 }
 
 static hki_end *open_end(int epoll, uint64_t token, uint32_t rank, bool here, char error[160])

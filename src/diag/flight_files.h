@@ -8,6 +8,7 @@
 #include <limits.h>
 
 #define HKI_FLIGHT_PEERS ".hkpeers"
+#define HKI_FLIGHT_FINISHED ".hkdone" /* the record of one rank of a job that has ended well */
 
 /* Prepares a file's contents for the end of its use, and returns whether to keep it. */
 typedef bool hki_flight_finalize_fn(void *at, int exit_code);

@@ -1,16 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "diag/flight_prune.h"
 
-#include "diag/flight_files.h"
-#include "diag/recorder.h"
+#include "diag/job_log.h"
 #include "os/disk.h"
 #include "os/os.h"
 
 #include <hocket/unstable/flight_record.h>
 
+#include <inttypes.h>
 #include <stdlib.h>
+#include <unistd.h>
 
 #define KEPT_BYTES (16 << 20)
+#define KEPT_FINISHED 8
 #define KEPT_NS (7 * 86400ULL * 1000000000)
 #define RESERVE_BYTES (64 << 20) /* or a tenth of the disk, if that is less */
 #define RUNNING UINT64_MAX       /* as the time of a process's end */
@@ -160,10 +162,11 @@ bool hki_flight_prune(const char *folder)
     kept_files files = {.expiry_unix_ns = hki_max(hki_unix_ns(), KEPT_NS) - KEPT_NS};
     const uint64_t max_bytes = hki_flight_has_room(folder, 1 << 20) ? hki_disk_of(folder).bytes / 4
                                                                     : 0;
-    hki_record_file_list(folder, "hocket-*.hk*", measure, &files);
+    hki_record_file_list(folder, "hocket-*.hk[!d]*", measure, &files);
     if (files.bytes <= hki_min(KEPT_BYTES, max_bytes) && !files.any_expired) return true;
     hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_RECORD, collect, &files);
     hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_PEERS, collect, &files);
+    hki_record_file_list(folder, "hocket-*" HKI_LIVE_TRACE, collect, &files);
     if (files.n && !files.no_memory) {
         qsort(files.at, files.n, sizeof *files.at, newest_first);
         join_jobs(&files);
@@ -171,6 +174,40 @@ bool hki_flight_prune(const char *folder)
     }
     hki_free(files.at);
     return !files.no_memory;
+}
+
+typedef struct finished_files {
+    uint32_t n;
+    uint64_t oldest_unix_ns;
+    char oldest[PATH_MAX];
+} finished_files;
+
+static void count_finished(const hki_record_file *file, void *arg)
+{
+    finished_files *files = arg;
+    if (!file->own || (files->n++ && file->modified_unix_ns >= files->oldest_unix_ns)) return;
+    files->oldest_unix_ns = file->modified_unix_ns;
+    snprintf(files->oldest, sizeof files->oldest, "%s", file->path);
+}
+
+/* One record stands for all ranks in the folder. A straggler's would lack the stalls. */
+void hki_flight_keep_finished(const char *record_path, const hki_flight_record *record)
+{
+    const hk_flight_log *log = &record->context.log;
+    const int length = (int)(strrchr(record_path, '/') - record_path);
+    char path[PATH_MAX];
+    snprintf(path, sizeof path, "%.*s/hocket-%016" PRIx64 HKI_FLIGHT_FINISHED, length, record_path,
+             record->header.job);
+    if (!log->events.most_ranks || !hki_flight_has_room(record_path, 1 << 20)) return;
+    if (!hki_job_log_has(log, HK_FLIGHT_STALL) && !access(path, F_OK)) return;
+    hki_record_file_touch(record_path);
+    if (rename(record_path, path)) return;
+    path[length] = 0;
+    for (finished_files files;;) {
+        files.n = 0;
+        hki_record_file_list(path, "hocket-*" HKI_FLIGHT_FINISHED, count_finished, &files);
+        if (files.n <= KEPT_FINISHED || unlink(files.oldest)) return;
+    }
 }
 
 typedef struct children {

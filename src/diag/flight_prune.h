@@ -3,9 +3,7 @@
 #ifndef HKI_FLIGHT_PRUNE_H
 #define HKI_FLIGHT_PRUNE_H
 
-#include "base/base.h"
-
-#include <hocket/unstable/flight_record.h>
+#include "diag/recorder.h"
 
 /* Removes this user's files of the jobs that ended first, whole jobs at a time. Returns false if an
  * allocation failed; nothing is removed then. */
@@ -13,6 +11,9 @@ bool hki_flight_prune(const char *folder);
 /* Call it when a rank removes its record at exit. Removes those of its dead background processes,
  * which it has terminated: children that are each in another job, as under async_save. */
 void hki_flight_prune_children(const char *record_path, const hk_flight_header *parent);
+/* Call it before a rank removes its record. It may rename it to that of a finished job, of which
+ * only the latest stay. */
+void hki_flight_keep_finished(const char *record_path, const hki_flight_record *);
 /* Returns whether a new file leaves room for the user's on the disk that has `path`. */
 bool hki_flight_has_room(const char *path, uint64_t bytes);
 

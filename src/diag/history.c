@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "diag/history.h"
 
+#include "diag/job_log.h"
 #include "os/os.h"
 #include "plan/call.h"
 
@@ -38,6 +39,17 @@ static double priority(const hki_flight_record *r, uint64_t first_ns, uint64_t l
     return (double)(last_ns - first_ns) / (double)(age_ns + HK_FLIGHT_LONG_WAIT_NS);
 }
 
+static void log_stall(hki_flight_record *r, const hk_flight_comm *wait, uint64_t ns)
+{
+    char peer[80] = "";
+    if (wait->peer.token)
+        snprintf(peer, sizeof peer, " for rank %u (host %s)", wait->peer.rank, wait->peer.host);
+    const bool is_creation = wait->call.signature.algorithm >= HK_FLIGHT_STORE_GROUP;
+    hki_job_log_add(r, HK_FLIGHT_STALL, wait->call.comm + (uint32_t)wait->call.seq, ns,
+                    "rank %u waited %.0f s in %s%s", r->header.rank, (double)ns / 1e9,
+                    is_creation ? "new_group" : hki_op_name(wait->call.signature.op), peer);
+}
+
 void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait, uint64_t calls_before)
 {
     const uint64_t now_ns = wait->checked_ns, calls = r->header.now.calls;
@@ -45,6 +57,8 @@ void hki_history_add_wait(hki_flight_record *r, const hk_flight_comm *wait, uint
                           (wait->awaited && calls <= calls_before + HK_FLIGHT_FEW_CALLS);
     if (wait->side == HK_FLIGHT_LISTENS) return;
     if (!holds_up || now_ns < wait->call.begin_ns + HK_FLIGHT_LONG_WAIT_NS) return;
+    if (now_ns >= wait->call.begin_ns + HK_FLIGHT_STALL_NS && wait->awaited && !wait->side)
+        log_stall(r, wait, now_ns - wait->call.begin_ns);
     hk_flight_comm *entry = r->history.waits;
     bool is_same = false;
     for (hk_flight_comm *c = entry; !is_same && c < r->history.waits + HK_FLIGHT_WAITS; c++) {

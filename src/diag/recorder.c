@@ -3,6 +3,7 @@
 
 #include "base/wire.h"
 #include "diag/history.h"
+#include "diag/job_log.h"
 #include "os/os.h"
 #include "os/process.h"
 #include "os/thread.h"
@@ -17,7 +18,7 @@
 #define CLOSE_NS 50000   /* calls that follow each other more closely are sampled */
 
 _Static_assert(sizeof(hk_flight_header) == 4096 && sizeof(hk_flight_comm) == 320 &&
-                   sizeof(hk_flight_call) == 64,
+                   sizeof(hk_flight_call) == 64 && sizeof(hk_flight_log) <= 3840,
                "a new layout needs a new HK_FLIGHT_VERSION");
 _Static_assert(sizeof(hki_flight_record) <= 256 << 10, "the documented limit");
 _Static_assert(HKI_OPS <= HK_FLIGHT_OPS, "room for the names");
@@ -112,7 +113,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 {
     char name[32];
     snprintf(name, sizeof name, "%016" PRIx64 HKI_FLIGHT_RECORD, token);
-    *r = (hki_recorder){.countdown = 1, .stride = 1, .fd = -1};
+    *r = (hki_recorder){.countdown = 1, .stride = 1, .fd = -1, .live.due_ns = UINT64_MAX};
     bool no_memory = false;
     if (token) r->file = hki_flight_file_create(name, sizeof *r->record, finalize, &no_memory);
     if (no_memory) return false;
@@ -123,6 +124,7 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
     if (!r->record) return false;
     r->next = r->record->ring;
     write_header(&r->record->header, token);
+    if (token) hki_job_log_open(&r->record->context.log);
     if (token) r->record->history.parent_pid = getppid();
     r->record->history.is_spawned = token && hki_parent_death_signal() == SIGINT;
     set_issuer(r);
@@ -131,6 +133,8 @@ bool hki_recorder_open(hki_recorder *r, uint64_t token)
 
 void hki_recorder_close(hki_recorder *r)
 {
+    if (r->live.is_on) hki_live_trace_end(&r->live);
+    hki_flight_file_close(r->live.file);
     if (r->record) hki_close(r->fd);
     if (r->record && r->file) hki_recorder_update(r, hki_now_ns());
     if (r->file)
@@ -236,7 +240,7 @@ void hki_recorder_begin_bootstrap(hki_recorder *r, uint64_t name, uint32_t rank,
 {
     hk_flight_header *h = &r->record->header;
     if (!r->record->comms[0].status.version) {
-        h->job = name;
+        h->job = r->record->context.log.bootstrap_key = name;
         h->rank = rank;
         h->ranks = ranks;
     }
@@ -268,12 +272,16 @@ void hki_recorder_note_bootstrap(hki_recorder *r, const char *listens, const cha
 void hki_recorder_end_bootstrap(hki_recorder *r, bool succeeded, uint32_t link_mb_per_s)
 {
     hk_flight_header *h = &r->record->header;
+    const bool is_new = h->bootstrap_ns;
     h->bootstrap_ns = 0;
     if (succeeded) hki_recorder_note_bootstrap(r, "", "", "");
     if (link_mb_per_s) h->link_mb_per_s = link_mb_per_s;
     /* A program that has destroyed all broken communicators and made a new one has recovered. */
     for (size_t i = 0; i < HK_FLIGHT_COMMS; i++)
         succeeded &= !(r->record->comms[i].failed && r->record->comms[i].status.open);
+    if (succeeded && is_new && h->failure.status)
+        hki_job_log_add(r->record, HK_FLIGHT_RECOVERY, ++r->record->context.log.events.recoveries,
+                        0, "a new communicator of %u ranks", h->bootstrap_ranks);
     if (succeeded) HKI_STATUS_SET(&h->failure, status, HK_OK);
 }
 
@@ -363,8 +371,8 @@ void hki_recorder_export(hki_recorder *r, uint32_t calls,
               sizeof none);
     }
     const bool has_error = *record->history.bootstrap.error;
-    if (!record->context.nsites && !record->context.monitored_ns && !has_error) return;
     write(arg, &record->context, sizeof record->context);
+    if (!record->context.nsites && !record->context.monitored_ns && !has_error) return;
     if (has_error) return write(arg, &record->history, sizeof record->history);
     size_t stacks = 0;
     while (calls >= HK_FLIGHT_CALLS && stacks < HK_FLIGHT_STACKS && r->stack_sites[stacks])

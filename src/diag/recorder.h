@@ -9,7 +9,7 @@
 #define HKI_RECORDER_H
 
 #include "diag/callers.h"
-#include "diag/flight_files.h"
+#include "diag/live_trace.h"
 
 #include <hocket/unstable/flight_history.h>
 
@@ -47,6 +47,7 @@ typedef struct hki_recorder {
     uint64_t long_waits_ns;
     clockid_t progress_clock; /* of the progress thread; 0: there is none */
 
+    hki_live_trace live;
     hki_callers callers;
     bool has_job_rank;         /* hk_flight_header.rank is a framework's */
     uint64_t first_exit_calls; /* hk_flight_counters.calls at hk_flight_header.first_exit */
@@ -87,6 +88,11 @@ void hki_recorder_peer_exit(hki_recorder *, hk_flight_exit);
 static inline bool hki_recorder_is_exiting(const hki_recorder *r)
 {
     return __atomic_load_n(&r->record->header.exited, __ATOMIC_RELAXED);
+}
+
+static inline uint64_t hki_recorder_trace_request(const hki_recorder *r)
+{
+    return __atomic_load_n(&r->record->context.log.trace_request, __ATOMIC_RELAXED);
 }
 
 /* Returns whether the call that is about to start must be timed with hki_recorder_sample. */

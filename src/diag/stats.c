@@ -15,6 +15,7 @@ static void tell(hki_stats *s, const hk_tool_event *e)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&s->lock));
     if (s->trace) hki_trace_put(s->trace, e);
+    if (s->live) hki_live_trace_put(s->live, s->live_comm, e);
 }
 
 static hk_tool_event event_of(uint32_t kind, uint32_t thread, uint64_t begin_ns, uint64_t end_ns)
@@ -54,6 +55,15 @@ void hki_stats_free(hki_stats *s)
     if (s->trace) hki_stats_flush_periodically(s, false);
     hki_trace_free(s->trace);
     hki_free(s);
+}
+
+void hki_stats_set_live(hki_stats *s, hki_live_trace *live, int comm)
+{
+    hki_lock_take(&s->lock);
+    s->live = live;
+    s->live_comm = comm;
+    if (s->is_only_live) s->open = 0;
+    hki_lock_give(&s->lock);
 }
 
 /* ---- Operations */
@@ -107,7 +117,8 @@ void hki_stats_left(hki_stats *s, uint64_t since_ns, const char *what, uint64_t 
                                now);
     e.seq = seq;
     inside = NULL;
-    if (s->trace) snprintf(e.name, sizeof e.name, "%s", what);
+    if (!s) return;
+    if (s->trace || s->live) snprintf(e.name, sizeof e.name, "%s", what);
     hki_lock_take(&s->lock);
     s->calls++;
     s->in_calls_ns += now - since_ns;
@@ -156,7 +167,7 @@ bool hki_stats_span_begin(hki_stats *s, const char *name)
         s->no_room++;
     }
     hki_lock_give(&s->lock);
-    return room;
+    return room || s->is_only_live;
 }
 
 /* The lock is held. */
@@ -177,7 +188,7 @@ bool hki_stats_span_end(hki_stats *s)
     hki_open_span *o = innermost(s, hki_thread_id());
     if (o) end_span(s, o, hki_now_ns());
     hki_lock_give(&s->lock);
-    return o != NULL;
+    return o || s->is_only_live;
 }
 
 /* ---- The end */

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Counts and times what a communicator does, and writes its trace, if HOCKET_STATS=1 or
- * HOCKET_TRACE is set. Otherwise the pointer to the statistics is always NULL, and each place that
- * would report to them tests this pointer.
+ * HOCKET_TRACE is set, or during a live trace. Otherwise the pointer to the statistics is NULL, and
+ * each place that would report to them tests this pointer. It changes under the engine's lock.
  *
  * There are three kinds of time. An *operation* lasts from issue to finish, whichever thread makes
  * progress on it. A *call* is the time that a thread of the program spends inside hocket, and a
@@ -12,6 +12,7 @@
 #define HKI_STATS_H
 
 #include "diag/histogram.h"
+#include "diag/live_trace.h"
 #include "diag/trace.h"
 #include "os/lock.h"
 #include "os/os.h"
@@ -41,6 +42,10 @@ typedef struct hki_stats {
     size_t interfaces;
     hki_trace *trace; /* NULL: none */
     struct hki_stats *next_traced;
+    hki_live_trace *live; /* NULL: none */
+    int live_comm;
+    bool is_only_live;      /* the program has not asked for statistics */
+    hk_stats_t before_live; /* the traffic until then */
     uint64_t no_room; /* spans that could not be kept */
     uint64_t calls, in_calls_ns, waited_ns, wait_cpu_ns, span_ns;
     uint32_t open;
@@ -60,6 +65,8 @@ void hki_stats_free(hki_stats *); /* nobody else knows it any more */
 void hki_stats_flush_periodically(hki_stats *, bool on);
 /* Adds an event of the whole process to the oldest trace that is open, if there is one. */
 void hki_stats_process_event(const hk_tool_event *);
+/* Starts to copy the events to a live trace, or with NULL stops. Needs the engine's lock. */
+void hki_stats_set_live(hki_stats *, hki_live_trace *, int comm);
 /* Adds what is known here to what others have counted. */
 void hki_stats_read(hki_stats *, hk_stats_t *);
 /* The communicator ends: open spans end here, the trace is told what moved over the links and is
@@ -77,8 +84,14 @@ void hki_stats_counter(hki_stats *, const char *name, uint64_t value);
 
 /* ---- Calls, of a thread that may have to wait: what they are is a name of static storage */
 uint64_t hki_stats_entered(hki_stats *);
+/* Needs the engine's lock. The statistics are NULL if a live trace has ended during the call. */
 void hki_stats_left(hki_stats *, uint64_t since_ns, const char *what, uint64_t seq, bool blocks);
-#define HKI_STATS_ENTER(stats) (HKI_UNLIKELY((stats) != NULL) ? hki_stats_entered(stats) : 0)
+/* Reads the pointer without the engine's lock. */
+#define HKI_STATS(stats) __atomic_load_n(&(stats), __ATOMIC_ACQUIRE)
+#define HKI_STATS_ENTER(stats)                                                                     \
+    (HKI_UNLIKELY(__atomic_load_n(&(stats), __ATOMIC_RELAXED) != NULL)                             \
+         ? hki_stats_entered(HKI_STATS(stats))                                                     \
+         : 0)
 #define HKI_STATS_LEAVE(stats, since, what, seq, blocks)                                           \
     (HKI_UNLIKELY(since) ? hki_stats_left((stats), (since), (what), (seq), (blocks)) : (void)0)
 
@@ -87,7 +100,8 @@ void hki_stats_left(hki_stats *, uint64_t since_ns, const char *what, uint64_t s
 hki_stats_wait hki_stats_wait_begin(void);
 void hki_stats_wait_end(hki_stats_wait);
 
-/* ---- Spans of the calling thread. false: too many are open, or none is */
+/* ---- Spans of the calling thread. false: too many are open, or none is. A live trace may begin
+ * inside a span, so it makes neither an error */
 bool hki_stats_span_begin(hki_stats *, const char *name);
 bool hki_stats_span_end(hki_stats *);
 

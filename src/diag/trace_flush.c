@@ -64,6 +64,7 @@ void hki_stats_flush_periodically(hki_stats *s, bool on)
 void hki_stats_process_event(const hk_tool_event *e)
 {
     bool written = false;
+    hki_live_trace_put(NULL, 0, e);
     hki_lock_take(&flusher.lock);
     for (hki_stats *s = flusher.list; s && !written; s = s->next_traced) {
         hki_lock_take(&s->lock);

@@ -55,6 +55,7 @@ typedef struct hki_poller_ops {
      * Optional. */
     uint64_t (*linger_us)(hki_poller *);
     void (*drain)(hki_poller *); /* takes buffered sends; needed if `buffered_sends` is set */
+    void (*set_live_trace)(hki_poller *, bool on); /* optional */
 } hki_poller_ops;
 struct hki_poller {
     const hki_poller_ops *ops;
@@ -172,6 +173,8 @@ void hki_engine_drain(hki_engine *);
 /* Looks after deadlines, dead peers, failure reports and stall lines. Of all processes that share
  * memory with this one it sees within half a second that they have died. */
 void hki_engine_check(hki_engine *, uint64_t now_us);
+/* Begins or ends a live trace if that is due. */
+void hki_engine_follow_live_trace(hki_engine *, uint64_t now_ns);
 /* Tells all pollers that a process is lost. */
 void hki_engine_lost(hki_engine *, const hki_loss *);
 /* Does anything wait for room in the kernel's buffers? */

@@ -27,7 +27,7 @@ static bool needed(hki_poller *p) { return of(p)->needed; }
 static void freed(hki_poller *p) { of(p)->freed++; }
 
 static void lost(hki_poller *p, const hki_loss *loss) {}
-static const hki_poller_ops ops = {progress, check, unsent, lost, needed, freed, NULL, NULL};
+static const hki_poller_ops ops = {progress, check, unsent, lost, needed, freed, NULL, NULL, NULL};
 
 static hki_engine *engine;
 

@@ -51,6 +51,7 @@ static void in_child(void)
 {
     hki_fork_memory_child();
     hki_flight_files_after_fork();
+    hki_live_trace_after_fork();
     if (still) {
         hki_close(hki_process.engine->fd_listener);
         hki_close(hki_process.engine->recorder.fd);

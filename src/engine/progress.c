@@ -75,11 +75,31 @@ static void unlink_active(hki_engine *e, hki_poller *p)
     p->is_active = false;
 }
 
+static void set_live_trace(hki_engine *e, bool on)
+{
+    for (hki_poller *p = e->pollers; p; p = p->next)
+        if (p->ops->set_live_trace) p->ops->set_live_trace(p, on);
+}
+
+void hki_engine_follow_live_trace(hki_engine *e, uint64_t now_ns)
+{
+    hki_live_trace *t = &e->recorder.live;
+    const uint64_t request = hki_recorder_trace_request(&e->recorder);
+    if (HKI_LIKELY(request == t->request && now_ns < t->due_ns)) return;
+    if (t->is_on) {
+        set_live_trace(e, false);
+        return hki_live_trace_end(t);
+    }
+    hki_live_trace_begin(t, e->recorder.record->header.token, request);
+    if (t->is_on) set_live_trace(e, true);
+}
+
 void hki_engine_check(hki_engine *e, uint64_t now_us)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&e->lock));
     e->check_us = now_us + HKI_CHECK_US;
     look_after_lives(e, now_us);
+    if (hki_recorder_trace_request(&e->recorder)) hki_engine_follow_live_trace(e, hki_now_ns());
     for (hki_poller *p = e->pollers; p; p = p->next) {
         const bool was_active = p->is_active;
         p->ops->check(p, now_us);

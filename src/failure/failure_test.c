@@ -405,8 +405,8 @@ static void no_free(hki_poller *p) {}
 /* Else the others wait there for a rank that they have lost, or take it for one that has left. */
 static void who_is_lost_is_so_in_all_its_communicators(void **state)
 {
-    static const hki_poller_ops listens = {no_progress, no_check, no_progress, hear,
-                                           no_progress, no_free,  NULL,        NULL};
+    static const hki_poller_ops listens = {no_progress, no_check, no_progress, hear, no_progress,
+                                           no_free,     NULL,     NULL,        NULL};
     hki_poller another = {.ops = &listens};
     hki_poller_add(tasks.engine, &another);
     others.failed = not_reached();

@@ -3,6 +3,7 @@
 #include "failure/failure.h"
 
 #include "base/wire.h"
+#include "diag/job_log.h"
 
 hk_flight_state hki_flight_state_of(hki_presence presence)
 {
@@ -111,4 +112,8 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
     const size_t rest = offsetof(hk_flight_failure, comm);
     memcpy((char *)&header->failure + rest, (char *)&out + rest, sizeof out - rest);
     __atomic_store_n(&header->failure.status, report->status, __ATOMIC_RELEASE);
+    hki_flight_record *record = tasks->engine->recorder.record;
+    const char *prefix_end = strstr(f->text, ": "); /* "rank 2: ", which only names the writer */
+    hki_job_log_add(record, HK_FLIGHT_FAILURE, record->context.log.events.recoveries, 0, "%s",
+                    prefix_end ? prefix_end + 2 : f->text);
 }

@@ -43,9 +43,9 @@ hk_flight *hki_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TE
 
 /* Gets a record, which it then owns, or NULL and the reason. */
 typedef void hki_flight_file_fn(const char *path, hk_flight *, const char *error, void *arg);
-/* Reads the records in a folder, or this user's in the recorder's folders if it is NULL. Returns 0
- * or -errno. */
-int hki_flight_scan(const char *folder, hki_flight_file_fn *, void *arg);
+/* Reads the records with that suffix in a folder, or this user's in the recorder's folders if it is
+ * NULL. Returns 0 or -errno. */
+int hki_flight_scan(const char *folder, const char *suffix, hki_flight_file_fn *, void *arg);
 
 /* Returns where the program has made that call, or NULL. The record may be NULL. */
 const hk_flight_site *hki_flight_call_site(const hk_flight *, const hk_flight_call *);

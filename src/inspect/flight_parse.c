@@ -73,6 +73,18 @@ static void read_calls(hk_flight *f, const uint8_t *ring, size_t n, const uint8_
     }
 }
 
+static void check_log(hk_flight_log *log)
+{
+    for (hk_flight_event *e = log->events.at; e < log->events.at + HK_FLIGHT_EVENTS; e++) {
+        if (e->kind >= HK_FLIGHT_END) e->kind = 0;
+        HKI_SANITIZE(e->text);
+    }
+    HKI_SANITIZE(log->site);
+    HKI_SANITIZE(log->sites);
+    HKI_SANITIZE(log->versions);
+    HKI_SANITIZE(log->settings);
+}
+
 static void read_context(hk_flight_context *c, const uint8_t *bytes)
 {
     memcpy(c, bytes, sizeof *c);
@@ -182,6 +194,8 @@ hk_flight *hki_flight_parse(const void *bytes, size_t len, char error[HK_TOOL_TE
     if (len < context_end) return f;
     read_context(&f->context, (const uint8_t *)bytes + ring_end);
     read_history(f, (const uint8_t *)bytes + context_end, len - context_end, ops);
+    if (*f->context.stack) f->context.log = (hk_flight_log){0};
+    check_log(&f->context.log);
     return f;
 }
 

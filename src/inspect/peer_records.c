@@ -56,8 +56,8 @@ hk_flight *hki_peer_record(const char *own_path, uint64_t token, uint64_t max_ag
     f = read_record(path_of(own_path, token, HKI_FLIGHT_COPY, path), token);
     if (f && hki_unix_ns() - f->header.copied_unix_ns < max_age_ns) return f;
     hki_free(f);
-    hki_query_peers(own_path, token, HK_FLIGHT_CALLS, QUERY_TIMEOUT_US, save_copy,
-                    (void *)own_path);
+    const hki_query query = {.index = HK_FLIGHT_CALLS, .tokens = &token, .ntokens = 1};
+    hki_query_peers(own_path, &query, QUERY_TIMEOUT_US, save_copy, (void *)own_path);
     return read_record(path, token);
 }
 

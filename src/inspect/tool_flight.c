@@ -58,15 +58,16 @@ static void read_record(const hki_record_file *file, void *arg)
     if (!being_created) scan->visit(file->path, f, error, scan->arg);
 }
 
-int hki_flight_scan(const char *folder, hki_flight_file_fn *visit, void *arg)
+int hki_flight_scan(const char *folder, const char *suffix, hki_flight_file_fn *visit, void *arg)
 {
+    char pattern[32];
+    snprintf(pattern, sizeof pattern, "%s*%s", folder ? "" : "hocket-", suffix);
     record_scan scan = {visit, arg, !folder, hki_alloc(sizeof(hki_flight_record))};
     if (!scan.buffer) return -ENOMEM;
     int error = 0;
-    if (folder) error = hki_record_file_list(folder, "*" HKI_FLIGHT_RECORD, read_record, &scan);
+    if (folder) error = hki_record_file_list(folder, pattern, read_record, &scan);
     for (size_t i = 0; !folder && hki_flight_folder(i); i++)
-        hki_record_file_list(hki_flight_folder(i), "hocket-*" HKI_FLIGHT_RECORD, read_record,
-                             &scan);
+        hki_record_file_list(hki_flight_folder(i), pattern, read_record, &scan);
     hki_free(scan.buffer);
     return error;
 }
@@ -85,6 +86,16 @@ HK_API void hk_tool_flight_store(const char *listens, const char *dials)
     hki_engine *e = hki_monitor_lock();
     if (!e) return;
     hki_recorder_note_bootstrap(&e->recorder, listens, dials, "");
+    hki_monitor_unlock(e);
+}
+
+HK_API void hk_tool_flight_versions(const char *text)
+{
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    hk_flight_log *log = &e->recorder.record->context.log;
+    hki_writer out = {log->versions, sizeof log->versions, strlen(log->versions)};
+    if (!strstr(log->versions, text)) hki_append(&out, ", %s", text);
     hki_monitor_unlock(e);
 }
 

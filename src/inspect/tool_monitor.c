@@ -231,3 +231,25 @@ void hki_monitor_sample(int thread, bool is_worker, const char *activity, const 
     hki_history_add_sample(e->recorder.record, &sample, sampled[!is_worker].id, is_repeated);
     hki_monitor_unlock(e);
 }
+
+bool hki_monitor_follow_live_trace(hki_caller *worker, bool *has_phases)
+{
+    *has_phases = false;
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return false;
+    hki_engine_follow_live_trace(e, hki_now_ns());
+    const bool is_on = e->recorder.live.is_on;
+    *worker = e->recorder.callers.worker;
+    /* A GPU works asynchronously, so the host's phases would not show its time. */
+    *has_phases = is_on && !e->device.get_attributes;
+    hki_monitor_unlock(e);
+    return is_on;
+}
+
+void hki_monitor_sample_live(const char *activity, const char *line)
+{
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    if (e->recorder.live.is_on) hki_live_trace_sample(&e->recorder.live, activity, line);
+    hki_monitor_unlock(e);
+}

@@ -21,5 +21,10 @@ void hki_monitor_turn(hki_caller idle[2]);
  * thread's system call gives it. */
 void hki_monitor_sample(int thread, bool is_worker, const char *activity, const char *line,
                         const hk_flight_stack *);
+/* Begins or ends a live trace if that is due. Returns whether one is on, and gives the worker.
+ * `has_phases`: the binding should add the phases of its training steps. */
+bool hki_monitor_follow_live_trace(hki_caller *worker, bool *has_phases);
+/* Adds a sample of the worker to it. `activity` may be empty. */
+void hki_monitor_sample_live(const char *activity, const char *line);
 
 #endif

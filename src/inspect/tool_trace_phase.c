@@ -35,6 +35,10 @@ static void trace_resources(void)
 HK_API void hk_tool_trace_phase(const char *name)
 {
     static _Thread_local hk_tool_event open; /* with the thread's totals at its start */
+    if (!name) {
+        open.kind = 0;
+        return;
+    }
     hk_tool_event next = event_now(HK_EVENT_PHASE, name);
     struct rusage usage = {0};
     next.started_ns = hki_thread_cpu_ns();

@@ -61,7 +61,7 @@ void hki_task_record_begin_timed(hki_tasks *tasks, hki_op_record *op, const hki_
     op->root = call->root;
     op->seq = seq;
     op->bytes = bytes;
-    if (tasks->stats) op->thread = hki_thread_id();
+    op->thread = tasks->stats ? hki_thread_id() : 0;
     if (!hki_probes_enabled()) return;
     const bool has_peer = !hki_op_is_collective(call->op) || hki_op_rooted((hki_op)call->op);
     hki_probe_operation probe = probe_of(tasks, op);
@@ -116,6 +116,7 @@ void hki_task_record_future(hk_request *t)
     if (!op->weight) {
         op->weight = 1;
         op->blocks = false;
+        op->thread = 0;
         op->begin_ns = now_ns;
         op->range = 0;
     }
@@ -141,7 +142,7 @@ void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, size_t bytes
     hki_recorder *r = &tasks->engine->recorder;
     hk_flight_counters *counters = &r->record->header.now;
     const uint64_t now_ns = hki_now_ns();
-    if (tasks->stats) hki_task_stats_finished(tasks, op, bytes, status, now_ns);
+    if (tasks->stats && op->thread) hki_task_stats_finished(tasks, op, bytes, status, now_ns);
     if (op->range) {
         const hki_probe_operation probe = probe_of(tasks, op);
         hki_probe_end(&probe, op->range, status);
@@ -152,4 +153,6 @@ void hki_task_record_end_timed(hki_tasks *tasks, hki_op_record *op, size_t bytes
     hki_task_record_update(tasks, now_ns);
     if (op->has_future) hki_recorder_end_wait(r, false, now_ns);
     if (op->blocks) count_blocked(r, op, now_ns);
+    if (HKI_UNLIKELY(hki_recorder_trace_request(r)))
+        hki_engine_follow_live_trace(tasks->engine, now_ns);
 }

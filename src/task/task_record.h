@@ -24,7 +24,7 @@ typedef struct hki_op_record {
     bool has_future;     /* a thread may be waiting for its event */
     uint8_t op, dtype;
     int32_t root;
-    uint32_t thread;
+    uint32_t thread; /* 0: it began without statistics */
     uint64_t begin_ns, started_ns;
     uint64_t blocked_ns; /* on a clock that excludes long waits */
     uint64_t range;      /* of the profilers; 0: none */
@@ -38,6 +38,8 @@ typedef struct hki_comm_record {
     uint64_t next_wait_us;            /* when to describe a wait again */
     uint64_t polled_calls;            /* the call counter when `waiter` was last polled, or 0 */
     uint64_t sent_bytes, saved_bytes; /* that the record's counters include */
+    /* Made for a live trace. Threads use statistics without the lock, so they stay allocated. */
+    struct hki_stats *live_stats;
     hk_flight_comm private_entry;
 } hki_comm_record;
 

@@ -22,8 +22,8 @@ static bool never(hki_poller *p) { return false; }
 static void ignore_loss(hki_poller *p, const hki_loss *loss) {}
 static void nothing(hki_poller *p) {}
 
-static const hki_poller_ops slow_ops = {slow_pass, count_check, never, ignore_loss,
-                                        never,     nothing,     NULL,  nothing};
+static const hki_poller_ops slow_ops = {slow_pass, count_check, never,   ignore_loss, never,
+                                        nothing,   NULL,        nothing, NULL};
 
 static long read_calls(void)
 {

@@ -59,7 +59,7 @@ static void take_record(const char *path, hk_flight *f, const char *error, void 
 static hk_flight *record_of(int rank)
 {
     record_search search = {(uint32_t)rank, NULL};
-    MUST(!hki_flight_scan(NULL, take_record, &search) && search.found);
+    MUST(!hki_flight_scan(NULL, HKI_FLIGHT_RECORD, take_record, &search) && search.found);
     return search.found;
 }
 

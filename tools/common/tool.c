@@ -61,6 +61,18 @@ double tool_microseconds(struct argp_state *state, const char *option, const cha
     return us;
 }
 
+double tool_interval_us(struct argp_state *state, const char *option, const char *text,
+                        int max_minutes)
+{
+    char *end;
+    const double seconds = strtod(text, &end);
+    const double us = *end ? tool_microseconds(state, option, text) : seconds * 1e6;
+    if (!(us >= 1e5 && us <= max_minutes * 60e6))
+        argp_error(state, "%s %s: give a time from 100ms to %dmin, such as 2s", option, text,
+                   max_minutes);
+    return us;
+}
+
 double tool_gb_per_s(struct argp_state *state, const char *option, const char *text)
 {
     double rate = 0;

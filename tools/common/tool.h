@@ -89,6 +89,8 @@ const char *tool_size_text(size_t bytes, char text[32]); /* 65536 as "64K" */
 /* Parse a positive duration or rate. A number without a unit is in the unit of the result. */
 double tool_microseconds(struct argp_state *, const char *option, const char *text);
 double tool_gb_per_s(struct argp_state *, const char *option, const char *text);
+/* Parses a time of at least 100 ms. A number without a unit is in seconds. */
+double tool_interval_us(struct argp_state *, const char *option, const char *text, int max_minutes);
 /* Convert to the predictor's units. A rate of 0 takes no time. */
 uint32_t tool_ns(double us);
 uint32_t tool_byte_ps(double gb_per_s);

@@ -50,6 +50,7 @@ typedef struct step_model {
     double transfer_ns;     /* per step, hidden or not */
     double worker_start_ns; /* per step; part of the wait for DataLoader workers */
     bool is_ddp, is_fsdp, is_one_host;
+    unsigned known; /* the remedies for which the trace has the counters */
 } step_model;
 
 static bool is_input(int phase) { return phase >= PHASE_INPUT && phase <= PHASE_WORKERS; }
@@ -133,7 +134,7 @@ static unsigned possible_remedies(const step_model *m)
     unsigned set = 0;
     for (int remedy = 0; remedy < REMEDIES; remedy++)
         set |= (unsigned)possible[remedy] << remedy;
-    return set;
+    return set & m->known;
 }
 
 /* ---- Prediction */
@@ -420,7 +421,8 @@ static step_model model_of(const trace_job *job, const trace_analysis *a, const 
                     .transfer_ns = (double)a->ranks[first].figures.transfer_ns /
                                    fmax(1, (double)t->counters[COUNTER_STEP] + 1),
                     .is_fsdp = t->phases[PHASE_FSDP_REDUCE].operation_bytes > 0,
-                    .is_one_host = net->hosts <= 1};
+                    .is_one_host = net->hosts <= 1,
+                    .known = job->is_live ? 1U << THREADS | 1U << INPUT : ~0U};
     m.worker_start_ns = fmin(worker_start_ns(job, (uint32_t)first, &a->ranks[first].training),
                              t->phases[PHASE_WORKERS].own_ns);
     m.is_ddp = trace_is_ddp(t, &a->ranks[first]);
@@ -444,9 +446,14 @@ double trace_check_settings(const trace_job *job, const trace_analysis *analysis
                           "optimizer on the CPU that is not compiled");
         return 1;
     }
+    if (job->is_live)
+        checklist_set(checklist_add(list, "settings"), CHECKLIST_SKIPPED,
+                      "the checks of PyTorch's other settings need a run with HOCKET_TRACE");
+    if (job->is_live && !analysis->training.counters[COUNTER_CPUS]) return 1;
     const step_model m = model_of(job, analysis, network);
     const unsigned advised = choose_remedies(&m);
     for (int remedy = 0; remedy < REMEDIES; remedy++) {
+        if (!HAS(m.known, remedy)) continue;
         checklist_item *item = add_evidence(&m, remedy, HAS(advised, remedy), list);
         if (!item || !HAS(advised, remedy)) continue;
         item->verdict = CHECKLIST_PROBLEM;

@@ -92,7 +92,7 @@ bool launch_status_is_direct(const launch_job *j, int i)
 void launch_flight_print_cause(const launch_job *j, FILE *to)
 {
     flight_jobs jobs;
-    flight_jobs_load(&jobs, NULL, 0);
+    flight_jobs_load(&jobs, NULL, 0, false);
     for (flight_job *job = jobs.at; job < jobs.at + jobs.n; job++) {
         if (!job->running || !has_launched(j, job)) continue;
         cause c;
@@ -110,7 +110,7 @@ static bool mark(const launch_job *j, int i, off_t offset, int32_t value)
 {
     bool found = false;
     flight_jobs jobs;
-    flight_jobs_load(&jobs, NULL, 0);
+    flight_jobs_load(&jobs, NULL, 0, false);
     for (const flight_job *job = jobs.at; job < jobs.at + jobs.n; job++)
         for (size_t k = has_launched(j, job) ? job->n : 0; k-- > 0;) {
             const flight_rank *r = &job->ranks[k];

@@ -5,7 +5,6 @@
 #include "common/output.h"
 
 #include <errno.h>
-#include <fcntl.h>
 #include <limits.h>
 #include <string.h>
 
@@ -23,7 +22,9 @@ static void take_folder(struct argp_state *state, char *text)
 
 static void check(struct argp_state *state)
 {
-    if (!given.folder) argp_error(state, "no folder: give the one that HOCKET_TRACE named");
+    if (!given.folder)
+        argp_error(state, "no folder: give the one that HOCKET_TRACE named, or trace a running job "
+                          "with `hocket report`");
 }
 
 static const tool_option options[] = {
@@ -57,26 +58,13 @@ static const char doc[] =
     "  HOCKET_TRACE=t hocket run -n 4 -- ./train\n"
     "  hocket trace t --html";
 
-/* Returns 0 or an errno. */
-static int write_page(const trace_job *job, const trace_analysis *analysis, const char *path)
-{
-    /* The folder may be someone else's, so a link in it must not redirect the write. */
-    const int flags = O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | (page_path ? 0 : O_NOFOLLOW);
-    const int fd = open(path, flags, 0666);
-    FILE *file = fd < 0 ? NULL : fdopen(fd, "w");
-    if (!file) return errno;
-    trace_write_page(job, analysis, &given, file);
-    const bool failed = ferror(file) != 0;
-    return fclose(file) ? errno : failed ? EIO : 0;
-}
-
 /* The page is written first, so that it does not depend on someone reading the whole report. */
 static int report_with_page(const trace_job *job, const trace_analysis *analysis)
 {
     char in_folder[PATH_MAX];
     snprintf(in_folder, sizeof in_folder, "%s/trace.html", given.folder);
     const char *path = page_path ? page_path : in_folder;
-    const int error = write_page(job, analysis, path);
+    const int error = trace_save_page(job, analysis, &given, path, page_path);
     trace_report(job, analysis, &given, stdout);
     fflush(stdout);
     if (error)

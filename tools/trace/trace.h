@@ -19,6 +19,8 @@ typedef struct trace_options {
     int job;                   /* 0: there must be one only */
     bool partial;
     uint64_t host_link; /* of a whole host; overrides `link` in the checks */
+    /* For the page. The first replaces the finding, and the second follows it. Both may be NULL. */
+    const char *headline, *text;
 } trace_options;
 
 typedef struct trace_owner {
@@ -36,7 +38,8 @@ typedef struct trace_file {
     char path[512];
     hk_tool_trace head;
     hk_tool_event *events;
-    uint32_t owner; /* index */
+    uint32_t owner;    /* index */
+    uint32_t job_rank; /* in a live trace */
 } trace_file;
 
 /* One rank's part in a collective, with those of the others beside it in `uses`, sorted. */
@@ -60,6 +63,7 @@ typedef struct trace_job {
     trace_clock *clocks; /* the first one is the reference */
     uint64_t doubt_ns;   /* the largest of the clocks */
     bool has_untied_clock;
+    bool is_live; /* it began in the middle of the job, and not at one moment on all ranks */
     uint64_t dropped;
     size_t partial;      /* files without an end */
     const char *stopped; /* says why a rank's trace has stopped early; NULL: none has */
@@ -77,6 +81,10 @@ bool trace_is_collective(const hk_tool_event *); /* an operation, other than a s
 
 /* Reads, validates, joins and aligns; ends the process with an error if it cannot be. */
 void trace_load(trace_job *, const trace_options *);
+/* Adds a file of a live trace, unless it is invalid. `key` identifies its owner. */
+void trace_add_live(trace_job *, const void *bytes, size_t len, uint32_t key, uint32_t job_rank);
+/* Does the rest of trace_load for such files. */
+void trace_join(trace_job *, const trace_options *);
 /* Puts all times on one clock, counted from the first event. */
 void trace_align(trace_job *);
 void trace_free(trace_job *);

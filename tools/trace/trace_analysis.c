@@ -223,7 +223,7 @@ static void write_notes(const trace_job *job, trace_analysis *a)
              job->stopped ? job->stopped : "The trace is partial");
     if (a->training.steps)
         note_training(a);
-    else
+    else if (!job->is_live)
         note_long_setup(job, a);
     if (a->straggler != TRACE_NO_PEER) note_single_delay(job, a);
     if (startup >= 5 && !a->training.steps)

@@ -172,8 +172,10 @@ void trace_training_divide(const trace_job *, trace_analysis *);
 
 /* ---- The page of `hocket trace --html` */
 
-/* Writes the page. The caller checks the stream for errors. */
-void trace_write_page(const trace_job *, const trace_analysis *, const trace_options *, FILE *to);
+/* Writes the page, or without a job only its headline and text. A link at `path` is followed only
+ * if the user has named it. Returns 0 or an errno. */
+int trace_save_page(const trace_job *, const trace_analysis *, const trace_options *,
+                    const char *path, bool is_named);
 /* Writes the timeline as a JSON object of bounded size, with `group` ranks in each row. */
 void trace_write_timeline(const trace_job *, const trace_analysis *, size_t group, FILE *to);
 

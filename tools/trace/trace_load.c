@@ -36,6 +36,17 @@ static const char *map_file(const char *path, void **bytes, size_t *len)
     return NULL;
 }
 
+static void read_events(trace_file *file, const void *bytes, size_t len)
+{
+    hk_tool_trace *h = &file->head;
+    file->events = tool_alloc(h->events * sizeof *file->events);
+    for (size_t i = 0; i < h->events; i++) {
+        hki_trace_event(bytes, len, i, &file->events[i]);
+        if (!h->whole && file->events[i].end_ns > h->to_ns) h->to_ns = file->events[i].end_ns;
+    }
+    if (h->to_ns < h->from_ns) h->to_ns = h->from_ns;
+}
+
 /* Returns false, with a warning, for a file without a valid header. */
 static bool read_file(trace_file *file, bool partial)
 {
@@ -53,14 +64,20 @@ static bool read_file(trace_file *file, bool partial)
         if (bytes) munmap(bytes, len);
         return false;
     }
-    file->events = tool_alloc(h->events * sizeof *file->events);
-    for (size_t i = 0; i < h->events; i++) {
-        hki_trace_event(bytes, len, i, &file->events[i]);
-        if (!h->whole && file->events[i].end_ns > h->to_ns) h->to_ns = file->events[i].end_ns;
-    }
-    if (h->to_ns < h->from_ns) h->to_ns = h->from_ns;
+    read_events(file, bytes, len);
     munmap(bytes, len);
     return true;
+}
+
+void trace_add_live(trace_job *j, const void *bytes, size_t len, uint32_t key, uint32_t job_rank)
+{
+    trace_file file = {.path = "a live trace", .job_rank = job_rank};
+    if (!hki_trace_read(bytes, len, true, &file.head, (char[HK_TOOL_TEXT]){0})) return;
+    file.head.owner = key;
+    read_events(&file, bytes, len);
+    j->files = tool_grow(j->files, j->nfiles, sizeof file);
+    j->files[j->nfiles++] = file;
+    j->is_live = true;
 }
 
 static int is_trace(const struct dirent *e) { return !fnmatch("*.hktrace", e->d_name, 0); }
@@ -103,7 +120,7 @@ static void join_owners(trace_job *j)
             *w = (trace_owner){.key = h->owner,
                                .clock = h->clock,
                                .pid = h->pid,
-                               .job = (uint32_t)k,
+                               .job = j->is_live ? 0 : (uint32_t)k,
                                .from = h->from_ns,
                                .to = h->to_ns};
             memcpy(w->host, h->host, sizeof w->host);
@@ -111,7 +128,7 @@ static void join_owners(trace_job *j)
         }
         if (h->ranks > w->ranks) {
             w->ranks = h->ranks;
-            w->rank = h->rank;
+            w->rank = j->is_live ? j->files[i].job_rank : h->rank;
         }
         if (h->from_ns < w->from) w->from = h->from_ns;
         if (h->to_ns > w->to) w->to = h->to_ns;
@@ -307,6 +324,11 @@ uint64_t trace_late(const trace_use *u, uint64_t last_entry)
 void trace_load(trace_job *j, const trace_options *o)
 {
     read_folder(j, o);
+    trace_join(j, o);
+}
+
+void trace_join(trace_job *j, const trace_options *o)
+{
     for (size_t i = 0; i < j->nfiles; i++)
         check_rank(j, i);
     join_owners(j);

@@ -6,6 +6,8 @@
 #include "common/output.h"
 #include "doctor/trace_checks.h"
 
+#include <errno.h>
+#include <fcntl.h>
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -138,14 +140,25 @@ static void write_data(const trace_job *job, const trace_analysis *a, const trac
     fputc('}', to);
 }
 
-void trace_write_page(const trace_job *job, const trace_analysis *a, const trace_options *options,
-                      FILE *to)
+static void write_page(const trace_job *job, const trace_analysis *a, const trace_options *options,
+                       FILE *to)
 {
     tool_file page = trace_page;
     tool_write_until(&page, "@style@", to);
     fwrite(trace_style.text, 1, trace_style.len, to);
     tool_write_until(&page, "@finding@", to);
-    output_text(to, a->finding, HKI_XML);
+    output_text(to, options->headline ? options->headline : a->finding, HKI_XML);
+    if (!options->headline) fputc('.', to);
+    tool_write_until(&page, "@text@", to);
+    for (const char *line = options->text, *end; line && (end = strchr(line, '\n'));
+         line = end + 1) {
+        char *copy = strndup(line, (size_t)(end - line));
+        if (copy) output_text(to, copy, HKI_XML);
+        fputc('\n', to);
+        free(copy);
+    }
+    tool_write_until(&page, "@trace@", to);
+    if (!job) return;
     tool_write_until(&page, "@notes@", to);
     for (size_t i = 0; i < a->nnotes; i++) {
         fputs("<li>", to);
@@ -157,4 +170,18 @@ void trace_write_page(const trace_job *job, const trace_analysis *a, const trace
     tool_write_until(&page, "@program@", to);
     fwrite(trace_program.text, 1, trace_program.len, to);
     tool_write_until(&page, NULL, to);
+}
+
+int trace_save_page(const trace_job *job, const trace_analysis *a, const trace_options *options,
+                    const char *path, bool is_named)
+{
+    /* The folder may be someone else's, so a link in it must not redirect the write. */
+    const int flags = O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | (is_named ? 0 : O_NOFOLLOW);
+    const int fd = open(path, flags, 0666);
+    FILE *file = fd < 0 ? NULL : fdopen(fd, "w");
+    if (!file) return errno;
+    write_page(job, a, options, file);
+    if (!job) fputs("</main>\n</html>\n", file);
+    const bool failed = ferror(file) != 0;
+    return fclose(file) ? errno : failed ? EIO : 0;
 }

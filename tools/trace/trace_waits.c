@@ -80,6 +80,22 @@ static size_t list_messages(const trace_job *job, trace_message **messages)
     return n;
 }
 
+/* A live trace begins in the middle of a pair's messages. Returns by how many the sends are ahead:
+ * the most with which no message is received before it is sent. */
+static ptrdiff_t sends_ahead(const trace_job *job, const trace_message *pair, size_t sends,
+                             size_t n)
+{
+    ptrdiff_t ahead = (ptrdiff_t)sends;
+    for (size_t k = 0, begun = 0; sends + k < n; k++) {
+        const uint64_t end_ns = pair[sends + k].use.event->end_ns + job->doubt_ns;
+        while (begun < sends && pair[begun].use.event->begin_ns <= end_ns)
+            begun++;
+        const ptrdiff_t most = (ptrdiff_t)begun - 1 - (ptrdiff_t)k;
+        if (begun < sends && most < ahead) ahead = most;
+    }
+    return ahead;
+}
+
 /* Traces hold no tags, so the k-th send of a pair goes with its k-th receive, if their sizes agree.
  * Returns how many messages were matched. */
 static size_t match_pair(const wait_finder *finder, const trace_message *pair, size_t n)
@@ -87,11 +103,13 @@ static size_t match_pair(const wait_finder *finder, const trace_message *pair, s
     size_t sends = 0, matched = 0;
     while (sends < n && !pair[sends].is_receive)
         sends++;
-    for (size_t k = 0; k < sends && sends + k < n; k++) {
-        const trace_use *send = &pair[k].use, *receive = &pair[sends + k].use;
+    const ptrdiff_t ahead = finder->job->is_live ? sends_ahead(finder->job, pair, sends, n) : 0;
+    for (size_t k = ahead < 0 ? (size_t)-ahead : 0; k + (size_t)ahead < sends && sends + k < n;
+         k++) {
+        const trace_use *send = &pair[k + (size_t)ahead].use, *receive = &pair[sends + k].use;
         if (send->event->bytes != receive->event->bytes) continue;
-        add_wait(finder, send, receive, k == 0);
-        add_wait(finder, receive, send, k == 0);
+        add_wait(finder, send, receive, k == 0 && !finder->job->is_live);
+        add_wait(finder, receive, send, k == 0 && !finder->job->is_live);
         matched += 2;
     }
     return matched;
@@ -165,7 +183,8 @@ void trace_find_waits(const trace_job *job, trace_analysis *analysis)
         if (n < job->files[last->file].head.ranks) continue; /* a missing rank may have been last */
         const trace_rank *late = &analysis->ranks[job->files[last->file].owner];
         for (size_t i = at; i < at + n; i++)
-            add_wait(&finder, &job->uses[i], last, last->event->begin_ns == late->started_ns);
+            add_wait(&finder, &job->uses[i], last,
+                     last->event->begin_ns == late->started_ns && !job->is_live);
     }
     find_message_waits(&finder);
     analysis->wait_ns = tool_alloc(job->nowners * job->nowners * sizeof *analysis->wait_ns);

@@ -190,6 +190,11 @@ static void add_earlier_hang(cause *c)
 
 void cause_find(cause *c, flight_job *job)
 {
+    if (job->is_finished) {
+        *c = new_cause(job);
+        c->finding = FOUND_FINISHED;
+        return cause_describe(c);
+    }
     cause_add_missing_ranks(job);
     apply_views(job);
     *c = new_cause(job);

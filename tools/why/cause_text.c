@@ -11,8 +11,8 @@
 
 #define NAMED_RANGES 8
 
-static const char if_slow[] = "If the job is slow, see `hocket top`, or run it with "
-                              "HOCKET_TRACE=DIR for `hocket doctor DIR`.";
+static const char if_slow[] = "If the job is slow, see `hocket top`, or trace it with "
+                              "`hocket report`.";
 static const char if_killed[] =
     "See [its|their] output. If [it was|they were] killed, look for the OOM killer in "
     "`dmesg` on $host, and for a limit in the scheduler's log.";
@@ -26,6 +26,7 @@ static const struct {
     const char *sentence, *advice;
 } findings[] = {
     [FOUND_NOTHING] = {CAUSE_NONE, "No rank is blocked.", if_slow},
+    [FOUND_FINISHED] = {CAUSE_NONE, "The ranks on this host have finished without an error.", NULL},
     [FOUND_IDLE] = {CAUSE_NONE, "No rank is blocked, and the last call was $text$time ago.",
                     "The ranks compute, or wait outside hocket, such as for a file system."},
     [FOUND_SLOW_CALL] =
@@ -510,7 +511,7 @@ void cause_describe(cause *c)
     if (c->finding != FOUND_NETWORK) advise(c, subject(c));
     if (c->network.fault) say_network(c);
     if (c->no_quorum) say_quorum(c, c->no_quorum);
-    note_gaps(c);
+    if (c->finding != FOUND_FINISHED) note_gaps(c);
 }
 
 void cause_add_earlier(cause *c, const cause *hang)

@@ -129,8 +129,8 @@ static bool has_heard_of_all(const flight_job *job)
 static void query_through(flight_job *job, size_t i, uint32_t calls, uint64_t timeout_us)
 {
     job_query query = {job, hki_now_ns()};
-    job->lacks_libcrypto |= !hki_query_peers(job->ranks[i].path, 0, calls, timeout_us, take_reply,
-                                             &query);
+    job->lacks_libcrypto |= !hki_query_peers(job->ranks[i].path, &(hki_query){.index = calls},
+                                             timeout_us, take_reply, &query);
 }
 
 /* Without a communicator of the whole job, each rank knows other peers. */
@@ -155,13 +155,28 @@ static int by_rank(const void *a, const void *b)
     return x->rank != y->rank ? COMPARE(x->rank, y->rank) : COMPARE(x->token, y->token);
 }
 
-/* Returns whether `member` has shrunk a communicator to one without `r`. */
+static uint64_t id_of(const hk_flight *f)
+{
+    return f->context.log.events.id ? f->context.log.events.id : f->header.job;
+}
+
+static uint32_t recoveries_of(const hk_flight *f) { return f->context.log.events.recoveries; }
+
+/* Returns whether the rank's job has shrunk or grown. */
+static bool has_changed(const hk_flight *f)
+{
+    return f && (f->header.replaced || id_of(f) != f->header.job);
+}
+
+/* Returns whether `member` is in a later communicator of the job, which is without `r`. */
 static bool has_excluded(const flight_rank *member, const flight_rank *r)
 {
-    if (!member->record || !member->record->header.replaced) return false;
+    if (!has_changed(member->record)) return false;
     const uint64_t current = member->record->header.job, its = r->record->header.job;
-    return current != its && flight_rank_comm(member, (uint32_t)(its >> 32)) &&
-           !flight_rank_comm(r, (uint32_t)(current >> 32));
+    const bool is_later = flight_rank_comm(member, (uint32_t)(its >> 32)) ||
+                          (id_of(member->record) == id_of(r->record) &&
+                           recoveries_of(member->record) > recoveries_of(r->record));
+    return current != its && is_later && !flight_rank_comm(r, (uint32_t)(current >> 32));
 }
 
 static void free_rank(flight_rank *r)
@@ -183,7 +198,7 @@ static void drop_former_ranks(flight_job *job)
         for (size_t k = 0; r->record && !former[i] && k < job->n; k++)
             former[i] = has_excluded(&job->ranks[k], r);
         members += !former[i];
-        if (!former[i] && r->record && r->record->header.replaced) member = r;
+        if (!former[i] && has_changed(r->record)) member = r;
     }
     const bool too_many = member && members > member->record->header.ranks;
     for (size_t i = 0; i < job->n; i++) {
@@ -209,6 +224,7 @@ void flight_job_complete(flight_job *job)
     }
     qsort(job->ranks, job->n, sizeof *job->ranks, by_rank);
     job->header = NULL;
+    const hk_flight *latest = NULL;
     job->running = job->has_processes = false;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         if (!r->record) continue;
@@ -221,10 +237,14 @@ void flight_job_complete(flight_job *job)
         job->has_processes |= job->running || f->outlives_job;
         if (!job->header || r->record->header.ranks > job->header->ranks)
             job->header = &r->record->header;
+        if (f->context.log.events.id && (!latest || recoveries_of(f) > recoveries_of(latest)))
+            latest = f;
     }
     assert(job->header); /* a job begins with a record */
+    if (!latest) latest = (const hk_flight *)job->header; /* its first member */
+    job->log = &latest->context.log;
     job->size = job->header->ranks > job->n ? job->header->ranks : (uint32_t)job->n;
-    snprintf(job->name, sizeof job->name, "%08x", (uint32_t)(job->header->job >> 32));
+    snprintf(job->name, sizeof job->name, "%08x", (uint32_t)(id_of(latest) >> 32));
 }
 
 void flight_job_free(flight_job *job)
@@ -270,6 +290,11 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
     const bool has_facts = h->startup_key || h->missing_rank != HK_STATUS_NO_RANK ||
                            *record->history.bootstrap.error;
     if (!h->startup_key && !record->ncomms) h->startup_key = h->job;
+    /* A peer's record may have been read just before it left the bootstrap. */
+    if (!h->startup_key && record->state == HK_FLIGHT_RUNNING &&
+        flight_unix_ns(record, record->now_ns) <
+            record->context.log.events.at->unix_ns + CAUSE_HANG_NS)
+        h->startup_key = record->context.log.bootstrap_key;
     if (is_past_bootstrap) h->job = h->token;
     if (!h->ranks || (is_past_bootstrap && !has_facts))
         hki_free(record);
@@ -314,7 +339,7 @@ bool flight_ports_differ(const hk_flight *a, const hk_flight *b)
 static bool are_peers(const hk_flight *a, const hk_flight *b)
 {
     const hk_flight_header *x = &a->header, *y = &b->header;
-    if (x->job == y->job && !has_only_subgroups(a)) return true;
+    if (id_of(a) == id_of(b) && !has_only_subgroups(a)) return true;
     for (uint32_t i = 0; i < a->ncomms; i++)
         for (uint32_t k = 0; k < b->ncomms; k++)
             if (a->comms[i].status.uid == b->comms[k].status.uid &&
@@ -446,22 +471,48 @@ static int running_and_newest_first(const void *a, const void *b)
 {
     const flight_job *x = a, *y = b;
     if (x->is_helper != y->is_helper) return COMPARE(x->is_helper, y->is_helper);
+    if (x->is_finished != y->is_finished) return COMPARE(x->is_finished, y->is_finished);
     if (x->running != y->running) return COMPARE(y->running, x->running);
     if (x->has_processes != y->has_processes) return COMPARE(y->has_processes, x->has_processes);
     if (!x->running) return COMPARE(y->updated_unix_ns, x->updated_unix_ns);
     return COMPARE(y->header->created_unix_ns, x->header->created_unix_ns);
 }
 
-void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
+static void scan(job_loader *loader, char *const *folders, size_t nfolders, const char *suffix)
 {
-    *jobs = (flight_jobs){0};
-    job_loader loader = {.jobs = jobs};
     for (size_t i = 0; i < nfolders || !i; i++) {
         const char *folder = nfolders ? folders[i] : NULL;
-        const int error = hki_flight_scan(folder, take_file, &loader);
+        const int error = hki_flight_scan(folder, suffix, take_file, loader);
         if (error) tool_fail(TOOL_USAGE, "%s: %s", folder ? folder : "records", strerror(-error));
     }
-    jobs->at = tool_alloc(loader.all.n * sizeof *jobs->at);
+}
+
+/* Other records of the job count instead, unless it has gone on without their ranks. */
+static void add_finished(flight_jobs *jobs, flight_rank done)
+{
+    flight_job *job = jobs->at;
+    while (job < jobs->at + jobs->n && !are_peers((const hk_flight *)job->header, done.record))
+        job++;
+    for (const flight_rank *r = job->ranks; r && r < job->ranks + job->n; r++)
+        if (r->record && !has_excluded(&done, r)) return free_rank(&done);
+    jobs->n += job == jobs->at + jobs->n;
+    flight_job_free(job);
+    *job = (flight_job){
+        .updated_unix_ns = flight_unix_ns(done.record, done.record->history.exit_ns),
+        .is_finished = true};
+    done.state = HK_FLIGHT_EXITED;
+    done.record->outlives_job = false;
+    *flight_job_append(job) = done;
+    flight_job_complete(job);
+}
+
+void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders, bool with_finished)
+{
+    *jobs = (flight_jobs){0};
+    job_loader loader = {.jobs = jobs}, finished = loader;
+    scan(&loader, folders, nfolders, HKI_FLIGHT_RECORD);
+    if (with_finished) scan(&finished, folders, nfolders, HKI_FLIGHT_FINISHED);
+    jobs->at = tool_alloc((loader.all.n + finished.all.n) * sizeof *jobs->at);
     while (loader.all.n) {
         flight_job job = {0};
         take_job(&job, &loader.all);
@@ -471,6 +522,9 @@ void flight_jobs_load(flight_jobs *jobs, char *const *folders, size_t nfolders)
         else
             flight_job_free(&job);
     }
+    for (size_t i = 0; i < finished.all.n; i++)
+        add_finished(jobs, finished.all.ranks[i]);
+    free(finished.all.ranks);
     for (flight_job *helper = jobs->at; helper < jobs->at + jobs->n; helper++)
         for (const flight_job *job = jobs->at; job < jobs->at + jobs->n; job++)
             helper->is_helper |= is_helper_of(helper, job);

@@ -24,17 +24,19 @@ typedef struct flight_job {
     flight_rank *ranks; /* by rank */
     size_t n;
     uint32_t size;                  /* ranks, including those that nobody has named */
-    char name[9];                   /* equal on all hosts */
+    char name[9];                   /* equal on all hosts, and after recoveries and joins */
+    const hk_flight_log *log;       /* of the rank that knows of most recoveries */
     const hk_flight_header *header; /* of its lowest rank with a file */
     uint64_t updated_unix_ns;       /* its last recorded activity */
     bool running;
     bool has_processes;   /* it is running, or some rank has outlived its communicators */
     bool is_helper;       /* each rank is the child of another job's rank, as under async_save */
+    bool is_finished;     /* its ranks here have ended well, and one record stands for them */
     bool lacks_libcrypto; /* in this process, so other hosts could not be asked */
 } flight_job;
 
 typedef struct flight_jobs {
-    flight_job *at; /* the running ones, then the latest to end, and last the helpers */
+    flight_job *at; /* the running ones, then the latest to fail, to finish, and the helpers */
     size_t n;
     size_t unreadable;  /* files */
     char problem[1024]; /* with the first of them */
@@ -42,7 +44,7 @@ typedef struct flight_jobs {
 
 /* Reads the records in `folders`, or in the recorder's folders if there are none. Exits if a folder
  * cannot be read. */
-void flight_jobs_load(flight_jobs *, char *const *folders, size_t nfolders);
+void flight_jobs_load(flight_jobs *, char *const *folders, size_t nfolders, bool with_finished);
 void flight_jobs_free(flight_jobs *);
 /* Returns whether `word` is its HOCKET_JOB, a prefix of its name, or the pid of one of its ranks.
  */

@@ -12,6 +12,7 @@
 #define BLOCKED_NS 250000000U       /* a rank that has waited for less may be about to continue */
 #define LOSSY_WAIT_NS 5000000000ULL /* that a slow or lossy link may delay a small message */
 #define STRAGGLER_SHARE 0.2         /* of the time, by which each other rank is blocked longer */
+#define WORKING_CPUS 0.1            /* a late rank that uses so many is not stuck */
 
 /* ---- Patterns of calls */
 #define RECENT_CALLS 32  /* in which a rank may have deviated before it blocked */

@@ -2,6 +2,7 @@
 #include "why/view.h"
 
 #include "common/output.h"
+#include "why/job_events.h"
 
 #include <limits.h>
 #include <math.h>
@@ -77,7 +78,9 @@ const char *view_age(const flight_job *job, char out[24])
 
 const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
 {
-    const time_t started = (time_t)(job->header->created_unix_ns / 1000000000);
+    const hk_flight_events *events = &job->log->events; /* a rank that has joined began later */
+    const time_t started =
+        (time_t)((events->id ? events->at->unix_ns : job->header->created_unix_ns) / 1000000000);
     const size_t hosts = count_hosts(job);
     size_t known = 0;
     for (size_t i = 0; i < job->n; i++)
@@ -85,13 +88,17 @@ const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
     char date[32] = "?", state[48] = "running";
     if (!job->has_processes)
         snprintf(state, sizeof state, "ended, last active %s ago", view_age(job, (char[24]){0}));
+    char recoveries[32] = "";
+    if (events->recoveries)
+        snprintf(recoveries, sizeof recoveries, ", %u recover%s", events->recoveries,
+                 events->recoveries > 1 ? "ies" : "y");
     struct tm local;
     if (localtime_r(&started, &local)) strftime(date, sizeof date, "%F %T", &local);
     snprintf(out, 2 * (size_t)HK_TOOL_TEXT,
-             "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s%s%s", job->name,
+             "job %s: %s, %u rank%s on %s%zu host%s, started %s, %s%s%s%s", job->name,
              job->header->program, job->size, job->size == 1 ? "" : "s",
              known < job->size ? "at least " : "", hosts, hosts == 1 ? "" : "s", date, state,
-             *job->header->name ? ", named " : "", job->header->name);
+             recoveries, *job->header->name ? ", named " : "", job->header->name);
     return out;
 }
 
@@ -354,10 +361,11 @@ static void json_links(const hk_flight *f, FILE *to)
     if (n) fputc(']', to);
 }
 
+const char *const view_fault_names[HK_PATH_FAULTS] = {"", "slow", "lossy", "mtu", "silent"};
+
 static void json_network(const hk_path_verdict *v, FILE *to)
 {
-    static const char *const names[HK_PATH_FAULTS] = {"", "slow", "lossy", "mtu", "silent"};
-    fprintf(to, ", \"network\": {\"fault\": \"%s\", \"hosts\": [", names[v->fault]);
+    fprintf(to, ", \"network\": {\"fault\": \"%s\", \"hosts\": [", view_fault_names[v->fault]);
     for (size_t i = 0; i < 2 && v->ends[i].machine; i++) {
         if (i) fputs(", ", to);
         output_json(to, v->ends[i].host);
@@ -423,6 +431,8 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
             job->has_processes ? "true" : "false", job->size);
     json_text(to, "name", job->header->name);
     json_text(to, "program", job->header->program);
+    json_text(to, "state", job_state_names[job_state_of(c)]);
+    json_number(to, "recoveries", job->log->events.recoveries);
     json_text(to, "cause", cause_name(c->kind));
     fputs(", \"culprits\": [", to);
     const char *separator = "";
@@ -440,6 +450,8 @@ void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
     json_text(to, "advice", c->advice);
     json_text(to, "partial", c->partial);
     json_text(to, "error", c->failure ? c->failure->text : NULL);
+    fputs(", \"history\": ", to);
+    job_events_json(c, to);
     fputs(", \"ranks\": [", to);
     for (size_t i = 0; i < job->n; i++) {
         if (i) fputc(',', to);

@@ -7,6 +7,8 @@
 
 #include <stdio.h>
 
+extern const char *const view_fault_names[HK_PATH_FAULTS];
+
 /* One rank's line. */
 typedef struct view_row {
     const char *state;       /* "waiting" */

@@ -3,11 +3,12 @@
 #include "why/view.h"
 
 #include "common/output.h"
+#include "why/job_events.h"
 #include "why/lines.h"
+#include "why/selection.h"
 
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <time.h>
 
 #define QUERY_TIMEOUT_US 1500000 /* long enough to tell a busy rank from a stopped one */
@@ -17,26 +18,14 @@
 #define SHOWN_STARTING 4
 
 static struct {
-    const char *job;
-    char **folders;
-    size_t nfolders;
+    flight_selection selection;
     bool json, list, verbose;
     int calls;
 } given = {.calls = -1};
 
 static void take_argument(struct argp_state *state, char *text)
 {
-    struct stat s;
-    const bool exists = !stat(text, &s);
-    if (exists && S_ISDIR(s.st_mode)) {
-        given.folders[given.nfolders++] = text;
-        return;
-    }
-    if (exists && strchr(text, '.'))
-        argp_error(state, "'%s' is a file: give the folder that has the records",
-                   output_escaped(text));
-    if (given.job) argp_error(state, "only one job is possible: remove '%s'", output_escaped(text));
-    given.job = text;
+    flight_selection_add(&given.selection, state, text);
 }
 
 static const tool_option options[] = {
@@ -109,6 +98,7 @@ static void print_details(const cause *c, bool is_named)
 {
     const flight_job *job = c->job;
     const bool all = given.verbose;
+    if (job->is_finished) return job_events_print(c, 1, stdout);
     if (*c->advice) output_line(stdout, "%s", c->advice);
     if (all ? *c->partial != 0 : c->is_partial)
         output_line(stdout, "This answer is partial: %s.", c->partial);
@@ -116,6 +106,7 @@ static void print_details(const cause *c, bool is_named)
     lines_print(c, all, stdout);
     if (c->failure && (all || !explains_error(c))) print_error(c);
     lines_print_stacks(c, all, stdout);
+    job_events_print(c, all ? 1 : 2, stdout);
     putchar('\n');
     if (all || !is_named) output_line(stdout, "%s", view_title(job, (char[2 * HK_TOOL_TEXT]){0}));
     view_ranks(c, &(view_table){.rows = all || given.calls >= 0 ? SIZE_MAX : SHOWN_RANKS}, stdout);
@@ -133,7 +124,11 @@ static void print_details(const cause *c, bool is_named)
 static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 {
     const flight_job *job = &jobs->at[i];
-    if (given.job) return flight_job_matches(job, given.job);
+    if (given.selection.job) return flight_job_matches(job, given.selection.job);
+    if (job->is_finished && !given.list) /* if it is the last to end, of all jobs */
+        return !job->is_helper &&
+               (!i || (!jobs->at[i - 1].is_finished && !jobs->at->has_processes &&
+                       job->updated_unix_ns > jobs->at->updated_unix_ns));
     if (job->is_helper && !given.list)
         return !found_cause && job->running && jobs->at->has_processes;
     if (given.list || job->has_processes || i == 0) return true;
@@ -152,27 +147,6 @@ static int order_of(const cause *c, const cause *all, size_t n)
     return c->kind == CAUSE_NONE ? WITHOUT_CAUSE : WITH_CAUSE;
 }
 
-static _Noreturn void fail_without_job(const flight_jobs *jobs)
-{
-    if (given.job)
-        tool_fail(TOOL_USAGE,
-                  "no job has the name or pid %s, and it is no folder: see `hocket why --list`",
-                  given.job);
-    if (jobs->unreadable) tool_fail(TOOL_USAGE, "%s", jobs->problem);
-    if (given.nfolders)
-        tool_fail(TOOL_USAGE,
-                  "%s: no flight records (*.hkflight): ranks keep them in /dev/shm, "
-                  "unless HOCKET_FLIGHT_RECORDER names a folder",
-                  given.folders[0]);
-    tool_fail(
-        TOOL_USAGE,
-        "no job of this user has a flight record here. Run it as the job's user on one of its "
-        "hosts, in the same container and with the same HOCKET_FLIGHT_RECORDER, which must "
-        "not be off. A rank has no record before it starts to create a communicator, or after it "
-        "has ended well. If torchrun still waits for other nodes, check that no firewall blocks "
-        "the master port. A program on Gloo has no record: restart it with HOCKET_REPLACE=gloo");
-}
-
 static void print_cause(const cause *c, int order, bool is_first, size_t shown_jobs,
                         size_t all_jobs)
 {
@@ -185,7 +159,7 @@ static void print_cause(const cause *c, int order, bool is_first, size_t shown_j
     } else {
         if (!is_first) putchar('\n');
         const bool is_named = print_sentence(c, shown_jobs, all_jobs);
-        if (order == EARLIER && !given.job && given.calls < 0)
+        if (order == EARLIER && !given.selection.job && given.calls < 0)
             printf("`hocket why %s` has the details of this earlier job.\n", c->job->name);
         else
             print_details(c, is_named);
@@ -194,42 +168,44 @@ static void print_cause(const cause *c, int order, bool is_first, size_t shown_j
 
 static int run(int argc, char **argv)
 {
-    given.folders = tool_alloc((size_t)argc * sizeof *given.folders);
     tool_syntax syntax = {.options = options,
                           .argument = take_argument,
                           .args_doc = "[JOB|DIR...]",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
     static flight_jobs jobs;
-    flight_jobs_load(&jobs, given.folders, given.nfolders);
+    flight_jobs_load(&jobs, given.selection.folders, given.selection.nfolders, true);
     static cause *causes;
     causes = tool_alloc(jobs.n * sizeof *causes);
     cause *c;
-    size_t n = 0, omitted = 0;
+    size_t n = 0, omitted = 0, finished = 0;
     bool found_cause = false;
     for (size_t i = 0; i < jobs.n; i++) {
+        finished += jobs.at[i].is_finished;
         if (!is_selected(&jobs, i, found_cause)) {
-            omitted += !jobs.at[i].is_helper;
+            omitted += !jobs.at[i].is_helper && !jobs.at[i].is_finished;
             continue;
         }
         flight_job_query(&jobs.at[i], HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
         cause_find(&causes[n], &jobs.at[i]);
         if (!given.list) loader_workers_advise(&causes[n]);
         found_cause |= causes[n].kind != CAUSE_NONE;
-        if (jobs.at[i].is_helper && causes[n].kind == CAUSE_NONE && !given.list && !given.job)
+        if (jobs.at[i].is_helper && causes[n].kind == CAUSE_NONE && !given.list &&
+            !given.selection.job)
             cause_free(&causes[n]);
         else
             n++;
     }
-    if (!n) fail_without_job(&jobs);
+    if (!n) flight_selection_fail(&given.selection, &jobs);
     if (given.json) fputs("{\"jobs\": [", stdout);
     size_t printed = 0;
     for (int order = 0; order < ORDERS; order++)
         for (c = causes; c < causes + n; c++)
             if (order_of(c, causes, n) == order)
-                print_cause(c, order, !printed++, n, given.job ? jobs.n : n + omitted);
+                print_cause(c, order, !printed++, n,
+                            given.selection.job ? jobs.n - finished : n + omitted);
     if (given.json) puts("]}");
-    if (!given.json && !given.job && omitted)
+    if (!given.json && !given.selection.job && omitted)
         printf("\n`hocket why --list` shows %zu more job%s.\n", omitted,
                omitted == 1 ? " that has ended" : "s that have ended");
     fflush(stdout);
@@ -240,7 +216,7 @@ static int run(int argc, char **argv)
         cause_free(c);
     free(causes);
     flight_jobs_free(&jobs);
-    free(given.folders);
+    free(given.selection.folders);
     return TOOL_OK;
 }
 

@@ -18,10 +18,13 @@ HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks
  * hosts, for up to a second. Valid until this thread calls it again. */
 HK_API const char *hk_tool_mismatch_lines(hk_comm *comm);
 
-/* These write to the oldest open trace of the process, if there is one.
- * tools/trace/trace_training.c lists the names. A phase lasts until its thread begins the next. */
+/* These write to the oldest open trace of the process, and to a live trace.
+ * tools/trace/trace_training.c lists the names. A phase lasts until its thread begins the next,
+ * and NULL forgets it. */
 HK_API void hk_tool_trace_phase(const char *name);
 HK_API void hk_tool_trace_counter(const char *name, uint64_t value);
+/* Has a Python rank's monitor thread call `set` with the GIL, when a live trace begins and ends. */
+HK_API void hk_tool_trace_phases_on_demand(void (*set)(int on));
 
 #ifdef __cplusplus
 }

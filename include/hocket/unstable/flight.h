@@ -33,6 +33,8 @@ HK_API void hk_tool_flight_exit(int code);
 /* Records the exception because of which a communicator is about to be destroyed, and keeps the
  * record. Another call, or a new communicator, shows that the program has continued. */
 HK_API void hk_tool_flight_exception(const char *text);
+/* Adds the versions of a runtime or framework to the record, unless it has them. */
+HK_API void hk_tool_flight_versions(const char *text);
 /* Records the message of an exception, which that function or hk_fail gets only up to "...". */
 HK_API void hk_tool_flight_message(const char *text);
 

@@ -11,6 +11,7 @@
 #ifndef HOCKET_UNSTABLE_FLIGHT_RECORD_H
 #define HOCKET_UNSTABLE_FLIGHT_RECORD_H
 
+#include <hocket/unstable/flight_log.h>
 #include <hocket/unstable/status.h>
 
 #define HK_FLIGHT_MAGIC "hkflight"
@@ -245,7 +246,11 @@ typedef struct hk_flight_context {
     /* Only release 0.5 sets these: its last stack sample, and the marks of its signal handler. */
     uint64_t stack_calls;
     uint32_t watches_sigterm, got_sigterm;
-    char activity[40], line[152], stack[3840];
+    char activity[40], line[152];
+    union {
+        char stack[3840];
+        hk_flight_log log; /* if `stack` is empty */
+    };
     hk_flight_threads threads; /* in release 0.5, the end of `stack` */
 
     hk_flight_site sites[HK_FLIGHT_SITES];

@@ -10,12 +10,14 @@
 #include "comm/recovery/membership.h"
 
 #include "bootstrap/connect_back.h"
+#include "comm/job_log.h"
 #include "comm/lifecycle.h"
 
 #include <stdio.h>
 #include <string.h>
 
-enum { ATTEMPT, MEMBERS, IDS }; /* the words of step 3 */
+/* The words of step 3. Only rank 0 gives those of the job's log. */
+enum { ATTEMPT, MEMBERS, LOG, IDS = LOG + sizeof(hk_flight_events) / sizeof(uint64_t) };
 
 typedef struct grow_request {
     uint64_t ranks, has_id;
@@ -25,6 +27,7 @@ typedef struct grow_request {
 typedef struct grow_call {
     hk_comm *old, *next; /* `old` is NULL on a new rank */
     uint64_t *words;     /* IDS + ranks to send, and as many to receive */
+    bool was_job;        /* the flight record names the job after `old` */
     char error[HKI_TEXT];
 } grow_call;
 
@@ -150,6 +153,10 @@ static hk_status share_state(grow_call *g)
         mine[IDS + r] = m->member[r].id;
     mine[ATTEMPT] = m->state.attempt;
     mine[MEMBERS] = g->old ? g->old->routes.shape.ranks : 0;
+    hk_flight_events *log = &m->engine->recorder.record->context.log.events;
+    hki_lock_take(&m->engine->lock);
+    if (g->was_job && !g->next->routes.shape.rank) memcpy(mine + LOG, log, sizeof *log);
+    hki_lock_give(&m->engine->lock);
     hk_status status = hki_comm_collective(g->next, HKI_ALL_REDUCE, mine, all, IDS + m->n, HK_U64,
                                            HK_MAX);
     if (status) return failed(g, g->next, g->old ? status : HK_BOOT);
@@ -157,6 +164,9 @@ static hk_status share_state(grow_call *g)
         hki_reject(g->error, sizeof g->error, "the members sent an invalid state");
         return HK_CORRUPT;
     }
+    hki_lock_take(&m->engine->lock);
+    if (!g->old && all[LOG] && hki_comm_is_job(g->next)) memcpy(log, all + LOG, sizeof *log);
+    hki_lock_give(&m->engine->lock);
     status = barrier(g->next);
     return status && (g->old || !hk_breaks(status)) ? failed(g, g->next, status) : HK_OK;
 }
@@ -172,6 +182,7 @@ static void commit(grow_call *g)
     else
         hki_membership_commit(m, &m->state.joining, m->block);
     if (g->old) g->old->replaced = g->old->recovered = true;
+    if (!status && hki_comm_is_job(g->next)) hki_comm_log_members(g->next, HK_FLIGHT_JOIN, "");
     hki_lock_give(&m->engine->lock);
 }
 
@@ -193,10 +204,12 @@ static void abandon(grow_call *g, bool was_decided)
     hki_lock_give(&g->old->engine->lock);
 }
 
-static bool is_job(const hk_comm *comm)
+/* Returns whether it is the job's. */
+static bool keep_job_id(const hk_comm *comm)
 {
     hki_lock_take(&comm->engine->lock);
     const bool result = hki_comm_is_job(comm);
+    if (result) hki_job_log_keep_id(comm->engine->recorder.record);
     hki_lock_give(&comm->engine->lock);
     return result;
 }
@@ -212,9 +225,8 @@ static void record_as_job(const hk_comm *comm)
 hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint32_t rank,
                         hk_comm **out, const hk_config *config)
 {
-    grow_call g = {.old = comm};
+    grow_call g = {.old = comm, .was_job = comm && keep_job_id(comm)};
     hk_id id;
-    const bool was_job = comm && is_job(comm);
     hk_status status = comm ? exchange_id(&g, ranks, given, &id) : HK_OK;
     if (!status && comm && comm->layout->hosts > 1) status = exchange_addresses(&g, &id);
     if (!status) {
@@ -227,7 +239,7 @@ hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint3
     if (status && g.next) abandon(&g, was_decided);
     if (status && comm && was_decided && !hk_breaks(status)) status = HK_ABORTED;
     if (g.next) hki_comm_abort_with(g.next, NULL);
-    if (was_job) record_as_job(g.next ? g.next : comm);
+    if (g.was_job) record_as_job(g.next ? g.next : comm);
     hki_free(g.words);
     *out = g.next;
     return status ? hki_error(NULL, status, "rank %u: hk_comm_grow: %s", rank, g.error) : HK_OK;

@@ -11,6 +11,7 @@
  * others fail in their first call and come back. */
 #include "comm/recovery/membership.h"
 
+#include "comm/job_log.h"
 #include "comm/lifecycle.h"
 #include "diag/log.h"
 
@@ -336,6 +337,14 @@ static void run_round(shrink_call *s)
         hki_pair_close(m, r);
 }
 
+static void record_as_job(const hk_comm *comm, uint32_t lost, const char *ranks)
+{
+    char change[200] = "";
+    if (lost) snprintf(change, sizeof change, ", without rank%s %s", lost > 1 ? "s" : "", ranks);
+    hki_recorder_replace_job(&comm->engine->recorder, comm->tasks.record.entry);
+    hki_comm_log_members(comm, HK_FLIGHT_RECOVERY, change);
+}
+
 static void commit(shrink_call *s, hk_agreement *agreement)
 {
     hki_membership *m = s->m;
@@ -365,7 +374,7 @@ static void commit(shrink_call *s, hk_agreement *agreement)
     s->old->recovered = true;
     for (uint32_t r = 0; r < m->n; r++)
         m->block->peer[r].bootstrap_rank = r;
-    if (s->was_job) hki_recorder_replace_job(&m->engine->recorder, s->next->tasks.record.entry);
+    if (s->was_job) record_as_job(s->next, lost.count, text);
     hki_recorder_no_quorum(&m->engine->recorder, HK_FLIGHT_HAS_QUORUM, 0, 0);
     hki_failure_resume(&s->next->failure, &s->next->tasks);
     hki_failure_watch(&s->next->failure, &s->next->tasks, hki_now_us());
@@ -388,6 +397,7 @@ hk_status hki_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **out, hk_agreem
     } else {
         s.m = comm->membership;
         s.was_job = hki_comm_is_job(comm);
+        if (s.was_job) hki_job_log_keep_id(comm->engine->recorder.record);
         s.m->settings = comm->settings;
         s.m->state.step = step;
         s.m->state.stateless = s.m->joined && !step;

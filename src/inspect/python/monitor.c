@@ -10,12 +10,14 @@
 #include "os/process.h"
 #include "os/thread.h"
 
+#include <hocket/unstable/call_site.h>
 #include <hocket/unstable/python.h>
 
 #include <sys/eventfd.h>
 #include <unistd.h>
 
 #define TURN_US (HK_FLIGHT_MONITOR_NS / 1000)
+#define SAMPLE_MS 47 /* during a live trace; prime, so as not to lock onto the program's steps */
 #define MAX_PEERS 64
 #define STOP_EVENT MAX_PEERS /* the other events are indices of peers */
 
@@ -33,6 +35,10 @@ static struct {
     int epoll, stop_event;
     pthread_t thread;
 } monitor;
+
+static void (*_Atomic set_phases)(int on);
+
+HK_API void hk_tool_trace_phases_on_demand(void (*set)(int on)) { set_phases = set; }
 
 static void watch_peer(const hki_peer *peer)
 {
@@ -71,13 +77,15 @@ static void handle_exit(local_peer *entry)
         record_exit(peer.token, end, true);
 }
 
-/* Returns false if the thread must end instead. */
-static bool wait_for_turn(void)
+/* Returns false if the thread must end instead. It samples `worker`, unless that is NULL. */
+static bool wait_for_turn(void *state, const hki_caller *worker)
 {
     for (uint64_t now_us = hki_now_us(), end_us = now_us + TURN_US; now_us < end_us;
          now_us = hki_now_us()) {
         uint64_t event;
-        if (!hki_epoll_wait(monitor.epoll, &event, 1, (int)(end_us - now_us) / 1000 + 1)) continue;
+        if (worker) hki_python_sample_live(state, worker);
+        const int ms = worker ? SAMPLE_MS : (int)(end_us - now_us) / 1000 + 1;
+        if (!hki_epoll_wait(monitor.epoll, &event, 1, ms)) continue;
         if (event == STOP_EVENT) return false;
         handle_exit(&monitor.peers[event]);
     }
@@ -94,7 +102,15 @@ static void *run(void *unused)
     hki_shorten_time_slice(); /* it races with the launcher to see a rank end */
     monitor.is_ready = 1;
     hki_futex_wake(&monitor.is_ready, true);
-    while (wait_for_turn()) {
+    hki_caller worker;
+    bool is_traced = false, has_phases = false, wants_phases;
+    while (wait_for_turn(state, is_traced ? &worker : NULL)) {
+        is_traced = hki_monitor_follow_live_trace(&worker, &wants_phases) && state;
+        if (state && set_phases && wants_phases != has_phases) {
+            py->PyEval_RestoreThread(state); /* so that no fork copies a lock of the framework */
+            set_phases(has_phases = wants_phases);
+            py->PyEval_SaveThread();
+        }
         hki_caller idle[2];
         hki_monitor_turn(idle);
         for (int i = 0; i < 2 && state; i++)
@@ -103,6 +119,7 @@ static void *run(void *unused)
     hki_monitor_stop();
     if (state && py->Py_IsInitialized()) {
         py->PyEval_RestoreThread(state);
+        if (has_phases) set_phases(0);
         py->PyGILState_Release(gil_state);
     }
     return NULL;

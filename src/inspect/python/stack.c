@@ -106,6 +106,17 @@ void hki_python_record_stack(void *own_state, const hki_caller *caller, bool is_
     if (thread) hki_monitor_sample(thread, is_worker, s.activity, s.site.line, &s.site.stack);
 }
 
+void hki_python_sample_live(void *own_state, const hki_caller *worker)
+{
+    const hki_cpython *py = hki_python();
+    if (!py) return;
+    python_stack s;
+    py->PyEval_RestoreThread(own_state);
+    const int thread = read_caller_or_main(py, worker, true, &s);
+    py->PyEval_SaveThread();
+    if (thread) hki_monitor_sample_live(s.activity, s.site.line);
+}
+
 static hk_python_site own_site(void)
 {
     const hki_cpython *py = hki_python();

@@ -12,6 +12,8 @@ uint64_t hki_python_thread_id(void);
 /* Records the stack of a thread. The main thread stands in for a worker that is at no line of the
  * user. Takes the GIL with `own_state`, the PyThreadState of the calling thread. */
 void hki_python_record_stack(void *own_state, const hki_caller *, bool is_worker);
+/* Does so for a live trace. */
+void hki_python_sample_live(void *own_state, const hki_caller *worker);
 
 /* These read the calling thread's stack, and need the GIL. */
 bool hki_python_is_in_program(void);

@@ -15,7 +15,7 @@
 
 #define HKI_FRAME_HEAD 64
 #define HKI_HELLO 64
-/* hki_hello.channel of a status query (control/query.h); `index` is the number of calls. */
+/* hki_hello.channel of a status query; `index` and `uid` are the numbers of hki_query. */
 #define HKI_QUERY_CHANNEL UINT32_MAX
 /* That of a reverse connection (tcp_reverse.h); `uid` is the token of the process that dials. */
 #define HKI_REVERSE_CHANNEL (UINT32_MAX - 1)

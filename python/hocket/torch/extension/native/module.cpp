@@ -9,6 +9,7 @@
 #include "step_phases.hpp"
 #include "work.hpp"
 
+#include <hocket/unstable/call_site.h>
 #include <torch/csrc/utils/pybind.h>
 
 #include <pybind11/chrono.h>
@@ -331,6 +332,7 @@ PYBIND11_MODULE(hocket_torch_native, module)
         FlightRecorder::instance().configure(capacity, tracebacks);
     });
     module.def("trace_step_phases", trace_step_phases);
+    hk_tool_trace_phases_on_demand(trace_step_phases_live);
     module.def("before_free", before_free);
     module.def("install_allocator", install_allocator);
     module.def("release_cached_memory", release_cached_memory);

@@ -5,6 +5,7 @@
 
 #include <hocket/unstable/call_site.h>
 
+#include <ATen/Parallel.h>
 #include <ATen/SequenceNumber.h>
 #include <ATen/record_function.h>
 #include <torch/csrc/autograd/engine.h>
@@ -31,6 +32,8 @@ constexpr std::array<std::pair<std::string_view, Phase>, 9> range_phases{{
 
 class StepPhases {
   public:
+    bool counts_steps = false; // otherwise the optimizer's hooks do
+
     void begin(const at::RecordFunction &range)
     {
         if (range_) return;
@@ -65,6 +68,9 @@ class StepPhases {
         if (range.handle() == optimizer_) {
             optimizer_ = range_ = 0;
             set_base(input_phase);
+            // Of several optimizers, the first after a backward pass ends the step.
+            if (counts_steps && std::exchange(counted_pass_, backward_pass_) != backward_pass_)
+                hk_tool_trace_counter("step", ++steps_);
         } else if (range.handle() == range_) {
             range_ = 0;
         } else {
@@ -90,7 +96,8 @@ class StepPhases {
     Phase base_ = input_phase, current_; // base_ applies outside of range_
     at::RecordFunctionHandle range_ = 0, optimizer_ = 0;
     uint64_t nodes_ = at::sequence_number::peek();
-    int backward_pass_ = -1;
+    int backward_pass_ = -1, counted_pass_ = -2;
+    uint64_t steps_ = 0;
     bool has_wrapper_ = false;
 };
 
@@ -110,21 +117,58 @@ void StepPhases::enter_backward()
     });
 }
 
-} // namespace
+std::atomic<unsigned> live_traces; // counts their begins and ends
+std::atomic<bool> seeks_thread;
+bool is_traced_for_good;
 
-void trace_step_phases()
+// A live trace follows the first thread that calls an optimizer.
+void follow_live_trace(const at::RecordFunction &range)
 {
-    static StepPhases phases;
-    step_phases = &phases;
-    hk_tool_trace_phase(input_phase.data());
+    thread_local StepPhases phases;
+    thread_local unsigned seen;
+    if (step_phases == &phases && seen != live_traces) step_phases = nullptr;
+    if (!seeks_thread || std::string_view(range.name()).rfind("Optimizer.step", 0) ||
+        !seeks_thread.exchange(false))
+        return;
+    seen = live_traces;
+    step_phases = &(phases = {});
+    phases.counts_steps = true;
+    hk_tool_trace_phase(nullptr);
+    hk_tool_trace_counter("threads", at::get_num_threads());
+}
+
+at::CallbackHandle add_callback()
+{
     const auto begin = [](const at::RecordFunction &range) -> std::unique_ptr<at::ObserverContext> {
+        follow_live_trace(range);
         if (step_phases) step_phases->begin(range);
         return nullptr;
     };
     const auto end = [](const at::RecordFunction &range, at::ObserverContext *) {
         if (step_phases) step_phases->end(range);
     };
-    at::addGlobalCallback(at::RecordFunctionCallback(begin, end).needsIds(true));
+    return at::addGlobalCallback(at::RecordFunctionCallback(begin, end).needsIds(true));
+}
+
+} // namespace
+
+void trace_step_phases_live(int on)
+{
+    static at::CallbackHandle callback;
+    if (callback) at::removeCallback(std::exchange(callback, 0));
+    live_traces++;
+    seeks_thread = on && !is_traced_for_good;
+    if (seeks_thread) callback = add_callback();
+}
+
+void trace_step_phases()
+{
+    static StepPhases phases;
+    is_traced_for_good = true;
+    trace_step_phases_live(0);
+    step_phases = &phases;
+    hk_tool_trace_phase(input_phase.data());
+    add_callback();
 }
 
 } // namespace hocket

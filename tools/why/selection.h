@@ -1,0 +1,18 @@
+/* SPDX-License-Identifier: Apache-2.0
+ * The arguments JOB and DIR of `hocket why` and `hocket report`. */
+#ifndef HOCKET_FLIGHT_SELECTION_H
+#define HOCKET_FLIGHT_SELECTION_H
+
+#include "why/job.h"
+
+typedef struct flight_selection {
+    const char *job; /* may be NULL */
+    char **folders;
+    size_t nfolders;
+} flight_selection;
+
+void flight_selection_add(flight_selection *, struct argp_state *, char *argument);
+/* Says why none of the jobs was selected, and exits. */
+_Noreturn void flight_selection_fail(const flight_selection *, const flight_jobs *);
+
+#endif
