@@ -3,18 +3,21 @@
 #include "common/output.h"
 #include "top/top.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 /* An idle rank answers within 200 ms. Two jobs with silent ranks still take under a second. */
 #define QUERY_BUDGET_US 600000
 #define LEAST_QUERY_US 300000
 #define QUERIED_CALLS 64
+#define ENDED_JOB_NS 900000000000ULL /* for which the metrics show one */
 #define LINES_PER_JOB 7 /* beside its ranks */
 
 static struct {
-    const char *job;
+    const char *job, *textfile;
     bool once, json, prometheus;
     uint64_t link;
     double interval_us;
@@ -28,11 +31,7 @@ typedef struct top_snapshot {
 
 static void take_interval(struct argp_state *state, char *text)
 {
-    char *end;
-    const double seconds = strtod(text, &end);
-    given.interval_us = *end ? tool_microseconds(state, "--interval", text) : seconds * 1e6;
-    if (!(given.interval_us >= 1e5 && given.interval_us <= 3600e6))
-        argp_error(state, "--interval %s: give a time from 100ms to 1h, such as 2s", text);
+    given.interval_us = tool_interval_us(state, "--interval", text, 60);
 }
 
 static void take_job(struct argp_state *state, char *text)
@@ -44,6 +43,8 @@ static void take_job(struct argp_state *state, char *text)
 static void check(struct argp_state *state)
 {
     if (given.json && given.prometheus) argp_error(state, "give --json or --prometheus, not both");
+    if (given.json && given.textfile) argp_error(state, "give --json or --textfile, not both");
+    given.prometheus |= given.textfile != NULL;
 }
 
 static const tool_option options[] = {
@@ -52,6 +53,8 @@ static const tool_option options[] = {
     {"json", NULL, 1, "print once, as JSON", .flag = &given.json},
     {"prometheus", NULL, 1, "print once, in the text format of Prometheus",
      .flag = &given.prometheus},
+    {"textfile", "FILE", 1, "keep those metrics current in FILE, for node_exporter, until killed",
+     .text = &given.textfile},
     {"interval", "TIME", 1, "between two refreshes (default 1s)", .parse = take_interval},
     {"link-rate", "RATE", 1, "rate of each host's link (default: as the job has measured it)",
      .bytes_per_s = &given.link},
@@ -67,18 +70,21 @@ static const char doc[] =
     "last 2 to 4 s. Press q to quit.\n\n"
     "Examples:\n"
     "  hocket top\n"
-    "  hocket top --prometheus > hocket.prom";
+    "  hocket top --textfile /var/lib/prometheus/node-exporter/hocket.prom";
 
 static bool is_selected(const flight_jobs *jobs, const flight_job *job)
 {
-    const bool is_hidden = job->is_helper && jobs->at->running;
-    return job->running && (given.job ? flight_job_matches(job, given.job) : !is_hidden);
+    const bool is_hidden = job->is_helper && (jobs->at->running || !job->running);
+    const bool is_recent = job->has_processes ||
+                           hki_unix_ns() < job->updated_unix_ns + ENDED_JOB_NS;
+    return (job->running || (given.prometheus && is_recent)) &&
+           (given.job ? flight_job_matches(job, given.job) : !is_hidden);
 }
 
 static void take_snapshot(top_snapshot *s)
 {
     const uint64_t deadline_us = hki_now_ns() / 1000 + QUERY_BUDGET_US;
-    flight_jobs_load(&s->jobs, NULL, 0);
+    flight_jobs_load(&s->jobs, NULL, 0, given.prometheus);
     s->causes = tool_alloc(s->jobs.n * sizeof *s->causes);
     s->n = 0;
     for (flight_job *job = s->jobs.at; job < s->jobs.at + s->jobs.n; job++) {
@@ -165,6 +171,24 @@ static void refresh(void)
     } while (terminal_wait((int)(given.interval_us / 1000)));
 }
 
+/* The collector reads only *.prom, and so never half a file. It runs as another user. */
+static void write_textfile(void)
+{
+    char draft[PATH_MAX + 8];
+    snprintf(draft, sizeof draft, "%s.XXXXXX", given.textfile);
+    top_snapshot s;
+    take_snapshot(&s);
+    const int fd = mkstemp(draft);
+    FILE *to = fd < 0 || fchmod(fd, 0644) ? NULL : fdopen(fd, "w");
+    if (to) prometheus_write(s.causes, s.n, given.link, to);
+    free_snapshot(&s);
+    if (to && !fclose(to) && !rename(draft, given.textfile)) return;
+    const int error = errno;
+    if (fd >= 0) unlink(draft);
+    tool_fail(TOOL_USAGE, "cannot write '%s': %s; give --textfile a file in a writable folder",
+              output_escaped(given.textfile), strerror(error));
+}
+
 static int run(int argc, char **argv)
 {
     tool_syntax syntax = {.options = options,
@@ -173,6 +197,11 @@ static int run(int argc, char **argv)
                           .args_doc = "[JOB]",
                           .doc = doc};
     tool_parse_syntax(&syntax, argc, argv, 0);
+    while (given.textfile) {
+        write_textfile();
+        if (given.once) return TOOL_OK;
+        usleep((useconds_t)given.interval_us);
+    }
     const bool once = given.once || given.json || given.prometheus || !is_terminal();
     static top_snapshot s;
     if (once || given.job) take_snapshot(&s);
