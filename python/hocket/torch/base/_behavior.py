@@ -1,5 +1,33 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every way in which a group behaves differently as Gloo's replacement. Both backends read it."""
+"""Every way in which a group behaves differently as Gloo's replacement. Both backends read it.
+
+docs/guides/pytorch.md has the main differences. These are the others:
+
+- A message that two receives match goes to the older. As Gloo's replacement, it goes to the one
+  that names its sender.
+- Empty tensors in a collective need the same dtype on all ranks. As Gloo's replacement, they may
+  have any.
+- all_to_all_single takes split sizes on all ranks or none. As Gloo's replacement, some ranks may
+  omit them.
+- The future of an all_gather has a flat list of the outputs. As Gloo's replacement, it has a list
+  with an entry per rank.
+- Work.wait waits for a future's callbacks only as Gloo's replacement.
+- A pinned CPU tensor that is used in place waits for CUDA's default stream. As Gloo's replacement,
+  it waits for no stream.
+- After all peers have destroyed the group, a receive from any source times out, since another
+  thread may still send. As Gloo's replacement, it raises.
+- If rank 0 is absent from monitored_barrier, the others raise after the barrier's timeout. As
+  Gloo's replacement, they wait for the group's.
+
+As Gloo's replacement, a large broadcast rarely waits again for a rank that stays late. With
+TORCH_GLOO_LAZY_INIT=1, it needs only the connections that it needs on Gloo. A call that names a
+dead rank may still succeed if it need not wait, such as an eager send.
+
+A call that need not wait may also succeed after another rank's group.abort(), as for a receive
+whose message has arrived. In gather, scatter and all_to_all, Mismatch applies to each two ranks
+that exchange elements. A sparse all_reduce raises Invalid instead. Under either name, a send waits
+for its receive by default.
+"""
 
 from __future__ import annotations
 

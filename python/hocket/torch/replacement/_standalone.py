@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Creates groups from a store, a rank and a size, outside of torch's table of groups."""
+"""Creates groups from a store, a rank and a size, outside of torch's table of groups.
+
+A ProcessGroupGloo with its own devices stays on Gloo. PyTorch hides the settings of those devices,
+so hocket cannot apply them.
+"""
 
 from __future__ import annotations
 
