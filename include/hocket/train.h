@@ -23,9 +23,11 @@
  * Rules
  *   - All ranks call hk_buckets_create, _set_bytes, _finish and _check, in the same order.
  *   - Several threads may call hk_buckets_ready at once, in any order of parameters. It never waits
- *     for another rank.
+ *     for another rank, but can block while the progress thread drains data that has arrived.
  *   - Do not call other operations on the same communicator between the first hk_buckets_ready and
  *     the end of hk_buckets_finish. hk_comm_dup creates another communicator for them.
+ *   - After the first step, hocket allocates memory only for new TCP connections.
+ *   - After a communication error, free the buckets and destroy the communicator.
  *
  * Gradients stay inside the buckets, so nothing is copied. A bucket is one all_reduce in place.
  * Backward computes the gradients of the last layer first, so buckets are filled in reverse order.

@@ -6,6 +6,25 @@ result when it is there; with it, a Work, and until that is finished the arrays 
 operation: do not write what is sent, do not touch what is received.
 
 The library implements Work and the methods that have no body. _comm.pyi has the types.
+
+docs/guides/python.md has the main rules. These cover the rarer cases:
+
+- Non-root ranks of a scatter must pass out. exscan returns None on rank 0. recv returns the source
+  rank. Only sendrecv accepts None as a peer.
+- After Ctrl-C, the next barrier() waits until an interrupted collective has completed. An
+  interrupted recv stays posted, and takes the next matching message.
+- Outside the _v methods, shape (2, 3) matches (3, 2), a complex number two floats, and bool matches
+  uint8. send and recv copy arrays of dtypes without reductions, to compare the dtype.
+- An array that is not C-contiguous is copied in the call, or as an output when the operation
+  completes. New results are in C order. If all ranks have Fortran arrays, x.T avoids the copies.
+- Python's True is summed as 1.
+- Read-only arrays, scalars, bytes, and JAX, TensorFlow and Arrow arrays are no outputs (Invalid).
+- The _object methods use pickle protocol 5, which does not copy large contiguous arrays. A rank
+  gets its own object back, not a copy.
+- If one rank of a _v or _object collective cannot send its argument, it raises its own error, and
+  the ranks that need the data raise Invalid. The communicator still works, except after gather_v.
+- broadcast of a scalar returns the root's.
+- Exceptions of pickle, such as TypeError, pass through unchanged.
 """
 
 from __future__ import annotations

@@ -1,5 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Creates, resizes, describes and frees gradient buckets, between steps. */
+ *
+ * Creates, resizes, describes and frees gradient buckets, between steps.
+ *
+ * An all_reduce reaches 90 % of peak bandwidth when its transfer time is nine times its latency.
+ * For 8 to 64 ranks at 25 Gbit/s, that is an estimated 1 to 3 MB with a logarithmic algorithm,
+ * and 3 to 25 MB with a ring. Hence the default cap of 4 MiB. Models under 64 MiB get smaller
+ * buckets to keep enough overlap.
+ *
+ * To detect unused parameters, the last bucket carries a flag. Averaging or compression could
+ * round it to zero, so the flag may take a small all_reduce of its own. allow_unused removes the
+ * flag. With error feedback, each step still needs a small operation to find the unused
+ * parameters, which keep their residuals.
+ *
+ * With a codec, the uncompressed small parameters share a bucket that starts last. If wire is
+ * unset, the communicator's codec applies without feedback, except to a bucket that carries the
+ * flag. */
 #include "train/train.h"
 
 #include "diag/log.h"

@@ -1,5 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Adds hocket to JAX's CPU backend while JAX creates it."""
+"""Adds hocket to JAX's CPU backend while JAX creates it.
+
+The persistent compilation cache keeps separate entries for hocket, and for each list of devices.
+Only process 0 writes that cache, so a mesh without its devices is compiled in every run.
+module_counts() does not count modules from the cache.
+
+An executable that was serialized with hocket needs hocket to run. A jax.export does not.
+
+Before JAX 0.12.2, compiled modules of a job with several processes have no source lines in
+profiles, because XLA's run ids would depend on them.
+
+XLA has one thread per CPU. hocket warns if a second thread communicates and that is too low for two
+computations. It does not set PJRT_NPROC, because more threads than CPUs slow XLA down.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replaces the collectives of a partitioned XLA module."""
+"""Replaces the collectives of a partitioned XLA module.
+
+Each becomes a custom call, and _order.py orders these calls. JAX's MPI interface is no alternative:
+it creates each group by a split of the whole job, which fails for a computation on some of the
+devices.
+
+A module stays on Gloo as a whole if it has an operation, field or reduction that hocket does not
+know. It also does if the order of its collectives cannot be enforced, such as in a loop that
+changes no array.
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,24 @@
  * A staged collective is one task that runs an ordinary plan per staging chunk, so algorithms
  * and transports know nothing of GPUs. The executor's own chunks are too short for efficient
  * copies. Peers and RDMA read the pool in place. Reductions stay on the CPU: behind a network,
- * each byte crosses the bus anyway. Limit: the CPU cannot run ahead of an operation's last copy. */
+ * each byte crosses the bus anyway. Limit: the CPU cannot run ahead of an operation's last copy.
+ *
+ * Managed memory is staged like device memory in two cases. Either the call's other buffer is
+ * device memory, or the call has a stream other than NULL and no host buffer. Otherwise the CPU
+ * accesses it directly, as it does pinned memory. Both then count as host memory, so other ranks
+ * may pass any host memory.
+ *
+ * A staging chunk is 1/16 of the pool. If the driver refuses to pin the pool, copies block,
+ * which holds up the process's other communicators too.
+ *
+ * hk_comm_destroy waits a few seconds for the copies of a failed operation and for the driver.
+ * After that, it leaves the pool mapped until the process ends. The PyTorch backend never frees
+ * the memory of tensors that such copies use.
+ *
+ * The pool's size does not depend on message sizes or the number of GPUs. An unpinned pool
+ * causes one warning. After HK_SYSTEM, nothing was sent. HK_PEER_LOST names the rank and the
+ * driver's error, and HK_TIMEOUT names, on all ranks, the one whose stream hangs. A waiting
+ * thread polls the events at intervals of up to 0.5 ms. */
 #ifndef HKI_STAGING_H
 #define HKI_STAGING_H
 

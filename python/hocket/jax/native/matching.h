@@ -5,7 +5,17 @@
  * XLA orders the executions that one thread starts on one set of devices. So calls match by arrival
  * while only main threads start any. That reports a mismatch at once, and works for programs that
  * differ slightly between processes, whose run ids differ too. Once any member has seen another
- * thread, the group uses announcements.h. */
+ * thread, the group uses announcements.h.
+ *
+ * The agreement costs one network latency, or two with threads. Traces show it as a small
+ * all_reduce or send.
+ *
+ * A step that only the main thread calls may differ between processes, unless a worker calls a
+ * function of the same name. If a worker's function seems to differ, a warning says so after
+ * 5 s. Computations with several local devices that start in different orders fail after that time.
+ *
+ * An error numbers ranks within the group of the failed collective, and lists the JAX process of
+ * each. All later collectives repeat the first error. */
 #ifndef HOCKET_XLA_MATCHING_H
 #define HOCKET_XLA_MATCHING_H
 
