@@ -1,7 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Creates a hocket communicator from an MPI communicator; see docs/guides/mpi.md. This header is
- * compiled with your program, so it works with any MPI, and libhocket links to none. */
+ * compiled with your program, so it works with any MPI, and libhocket links to none.
+ *
+ * hk_comm_create_oob calls the all-gather at most twice, on the calling thread, with about 300
+ * bytes per rank. If a rank cannot start, the others get HK_BOOT with that rank's message. */
 #ifndef HOCKET_MPI_H
 #define HOCKET_MPI_H
 

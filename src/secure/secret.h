@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The secret by which ranks on several hosts know each other: a file that only they can read. */
+ * The secret by which ranks on several hosts know each other: a file that only they can read.
+ *
+ * Binary copies must be identical. A file that is blank or unreadable is an error, and so is a
+ * dangling link. Without HOME, the user database gives the home folder. */
 #ifndef HKI_SECRET_H
 #define HKI_SECRET_H
 

@@ -2,6 +2,9 @@
 """The backend of ray.util.collective, for NumPy arrays and CPU tensors.
 
 Ray passes each operand in a list with one entry per GPU, which is a single entry here.
+
+Group names are scoped by the Ray namespace. A name is free again after destroy_collective_group, or
+after its actors have died. Non-contiguous operands and lists are copied.
 """
 
 from __future__ import annotations

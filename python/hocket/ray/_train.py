@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process group configuration for Ray Train's TorchTrainer."""
+"""The process group configuration for Ray Train's TorchTrainer.
+
+When a worker dies, Ray waits 2 s for the others to raise before it ends them. A worker's exception
+appears in the error of fit(). At shutdown, hocket waits 5 s for a frozen worker, and then Ray's
+timeouts apply.
+
+Under Ray Tune or Train V1, HOCKET_REPLACE also works from the job's runtime_env.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,28 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The job identity that launchers offer. Callers own all buffers. */
+ *
+ * The job identity that launchers offer. Callers own all buffers.
+ *
+ * hk_comm_create skips the check, because an hk_id is unique. The values of srun, flux run,
+ * mpirun and torchrun identify one invocation of a launcher, and count only if it started all
+ * ranks. So two mpirun commands, one per node, can form one job.
+ *
+ * A rank and rank 0 compare the values that both have. For example, a rank that a batch script
+ * starts through ssh has no SLURM_JOB_ID, and can still join. The exception is a job that a
+ * single launcher started. All its ranks share that launcher's value, so a process with no value
+ * in common is from outside, and is refused. Likewise, a rank of such a job cannot join an
+ * unrelated rank 0.
+ *
+ * After a mismatch, the second job waits for the address, which is released after bootstrap. It
+ * fails immediately if a job with another HOCKET_JOB or --rdzv-id holds the TCP port, and in
+ * PyTorch, whose store keeps the port.
+ *
+ * The nodes of hocket run --nodes compare their command, unless one srun or mpirun started them
+ * all. These parts may differ:
+ *
+ * - the Python interpreter and its flags
+ * - the folder of a program, a script, or a JSON, TOML or YAML file
+ * - any other path with a slash
+ * - integers up to the number of nodes, as in --shard 0 or log0.txt */
 #ifndef HKI_IDENTITY_H
 #define HKI_IDENTITY_H
 

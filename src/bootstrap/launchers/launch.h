@@ -1,5 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Reads what a launcher tells a rank: its number, the number of ranks, and where they meet. */
+ *
+ * Reads what a launcher tells a rank: its number, the number of ranks, and where they meet.
+ *
+ * The socket of a single-host job is named after HOCKET_JOB, MASTER_PORT, the launcher's job id or
+ * its PID. The variables that show a single host describe only the launcher's own job. An hk_id, or
+ * a PyTorch group with another store, can include other hosts.
+ *
+ * A missing rank looks like a slow one, so the others wait for the full timeout. The exception is a
+ * rank on rank 0's host that belonged to the previous communicator at this address and has since
+ * exited. Bootstrap then fails immediately and names it, and can be retried after a respawn. This
+ * does not apply to an hk_id, whose members may be new processes.
+ *
+ * Given a host name, rank 0 listens on all its addresses, so Debian's 127.0.1.1 in /etc/hosts is
+ * harmless. */
 #ifndef HKI_LAUNCH_H
 #define HKI_LAUNCH_H
 

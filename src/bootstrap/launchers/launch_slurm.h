@@ -1,5 +1,23 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Interprets the environment of a Slurm job. */
+ *
+ * Interprets the environment of a Slurm job.
+ *
+ * A task has one PMIx session, which hocket leaves to MPI where it can. Only in the following
+ * cases does hocket need it. Rank 0 then publishes a free port and a secret through PMIx.
+ *
+ * - HOCKET_SECURITY is secret or private, and the user wrote no secret file. One that hocket
+ *   has created does not count.
+ * - HOCKET_PORT_RANGE is set, or Slurm's node names do not resolve. Under srun, this case counts
+ *   only if HOCKET_SECURITY is secret or private too, or an MPI library is in the process.
+ * - mpirun does not start a daemon on every node through Slurm. That happens if mpirun itself
+ *   runs on one of the nodes, as in a batch script. It also happens if it uses ssh, or if --host
+ *   leaves some nodes out.
+ *
+ * libpmix must then be on all nodes or on none. Without it, the computed port and the secret
+ * file apply.
+ *
+ * Rank 0 can be on any node. Open MPI's mpirun from a login node uses the computed port and the
+ * secret file, on rank 0's node. */
 #ifndef HKI_LAUNCH_SLURM_H
 #define HKI_LAUNCH_SLURM_H
 

@@ -1,5 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Clients of the launchers' key-value stores, PMI-1 and PMIx. The caller serializes all calls. */
+ *
+ * Clients of the launchers' key-value stores, PMI-1 and PMIx. The caller serializes all calls.
+ *
+ * A task has one session with its launcher, which hocket shares with the program's MPI library.
+ * This leads to the following limits:
+ *
+ * - MPI_Init may come before or after the first communicator. Except under Open MPI 5's mpirun,
+ *   the MPI library must be loaded by then: link it, or import mpi4py first. Otherwise hocket
+ *   closes the session. A statically linked MPI library is not detected.
+ * - With Open MPI 5 under another launcher, call MPI_Init first: it fails in an open session.
+ * - An Open MPI with built-in PMIx, such as conda-forge's 4.1, cannot share the session. In its
+ *   MPI programs, create the communicator from an MPI_Comm.
+ * - Under MPICH, create the first communicator before MPI_Finalize.
+ * - An MPI program cannot follow a hocket program in the same task (sh -c './a; ./b').
+ * - If a rank never starts, the timeout error cannot name it. */
 #ifndef HKI_PMI_H
 #define HKI_PMI_H
 

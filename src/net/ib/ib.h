@@ -18,7 +18,20 @@
  * grant. A higher `HOCKET_SLOT_BYTES` amortizes that.
  *
  * Each connection has its own completion queue. Its size is then fixed, and teardown leaves no
- * stale entries. Limit: a progress pass polls every connection. */
+ * stale entries. Limit: a progress pass polls every connection.
+ *
+ * A connection pins its slots: just under 1 MiB on each side, and proportionally more with
+ * higher HOCKET_SLOTS and HOCKET_SLOT_BYTES. Above 960 ranks, slots grow by 64 bytes per rank. A
+ * communicator has up to three connections per peer: two for collectives, and one for send and
+ * receive.
+ *
+ * The HOCKET_IB_* variables are read with a process's first communicator. A change has no effect
+ * while any communicator remains.
+ *
+ * Copied messages have at most 480 KiB in flight, which is 10 us at 400 Gbit/s; HOCKET_SLOTS
+ * raises that. Azure's mana provider needs rdma-core 57, since hocket posts writes without
+ * payload. With rdma-core before 35, or a kernel that does not report copy-on-fork, hocket calls
+ * ibv_fork_init. Forked children then cannot access hk_mem_alloc memory that RDMA has used. */
 #ifndef HKI_IB_H
 #define HKI_IB_H
 

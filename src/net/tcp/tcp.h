@@ -4,7 +4,11 @@
  * the structs below and gets connection events and control frames through callbacks.
  *
  * The engine's lock guards all of it. Within a parallel region, each thread has the links of one
- * worker channel, and takes hki_tcp.shared for anything else that it changes. */
+ * worker channel, and takes hki_tcp.shared for anything else that it changes.
+ *
+ * Parallel streams take at most a quarter of the limit of open files, or 1024. Worker threads
+ * share those, and get none once the process uses a quarter. If a connection gets no descriptor
+ * for 1 s, the operation fails. */
 #ifndef HKI_TCP_H
 #define HKI_TCP_H
 
