@@ -4,6 +4,14 @@
 Each rank keeps ``start``, the parameters of the last meeting. At a meeting the ranks add up how far
 each has moved from there, and the outer optimizer moves ``start`` by the average. src/train does
 the same in C, and says more.
+
+A synchronization sends about 100 bytes per rank, then the deltas. A parameter without a gradient
+counts as unchanged. A synchronization raises Invalid if ranks have loaded different checkpoints, or
+all the same state from between two synchronizations. It also does if the program has replaced the
+arrays or parameters by new ones. NumPy's class only warns if the program still refers to the old
+arrays, since it may have paused their training.
+
+Pickle NumPy's class together with its arrays, and set its comm after loading.
 """
 
 from __future__ import annotations

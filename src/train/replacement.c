@@ -17,7 +17,15 @@
  * - A large step is JUMP_RATIO times as long as the rank's others. If that was a spike, it has
  *   ruined the weights, which must not be averaged either.
  * - The very first step is FIRST_RATIO times as long as all later ones of all ranks, and another
- *   rank's steps are steady. */
+ *   rank's steps are steady.
+ *
+ * Unrelated means that a model of at least 256 weights is uncorrelated with what it was, at less
+ * than twice the norm. The rule of the first step needs MIN_STEPS steps of another rank, so its
+ * error can follow earlier synchronizations. A loss spike in the first step of C or NumPy counts
+ * too.
+ *
+ * Changes are measured on 16 elements of each parameter, and in Python on at most 32 parameters.
+ * A saved state keeps all evidence but that of the first step. */
 #include "base/base.h"
 
 #include <hocket/unstable/replacement.h>

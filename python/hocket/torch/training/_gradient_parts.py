@@ -3,6 +3,8 @@
 
 ``source`` is the input of a reduce_scatter, which may be overwritten, or the ``output`` of an
 all_reduce.
+
+No two parameters share a quantization scale.
 """
 
 from __future__ import annotations

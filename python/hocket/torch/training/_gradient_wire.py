@@ -4,6 +4,11 @@
 The codec is an argument of those reductions, so no other call can get it. Each decision depends
 only on the variable, the communicator and the model. Ranks whose variables select different codecs
 make different calls, which raises Mismatch.
+
+int8 rounds values below 1/254 of their block's largest to zero, and fp8 those below 1/458,752. So
+under int8, rank 0 warns if a parameter loses most of its nonzero gradients in one of the first
+steps. wire_hook skips the same parameters as the variable, and types that its codec would not
+shrink.
 """
 
 from __future__ import annotations

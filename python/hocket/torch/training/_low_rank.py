@@ -6,6 +6,16 @@ same order, so no callback or thread does. The hook issues a bucket's first one,
 bucket's hook waits for it and issues the second. The last hook completes all buckets.
 
 A step with a non-finite gradient clears the residuals, because the program will skip it.
+Under tensor parallelism it clears only that parameter's. A gradient that is ten times the recent
+ones leaves no residual, so clipping limits it to one step.
+
+Matrices, convolutions and tied embeddings are sent as factors. An embedding table sends its changed
+rows in fp8, or its factors in a step in which those are smaller. An MLP of width 128 sends 1/13 of
+its gradients' bytes, and one of width 512 sends 1/54. With HOCKET_SITE, a site sums its factors in
+f32, and only that sum crosses the uplink.
+
+DDP's default bucket size shrinks to an eighth of the model, but not below 1 MiB. So a small model
+overlaps too. The program's own bucket_cap_mb is kept.
 """
 
 from __future__ import annotations

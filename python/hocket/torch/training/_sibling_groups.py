@@ -4,6 +4,11 @@
 Under tensor parallelism, several data-parallel groups each reduce their own replica of a parameter.
 The replicas stay equal only if all of these siblings get the same bits. Nothing here communicates,
 because siblings may also run different programs, as pipeline stages do.
+
+With siblings, each parameter is compressed by a call of its own, so uneven shards beside it do not
+matter. At a high latency, these calls overlap only if the group has one rank per host. If the
+siblings are placed differently, FSDP2 still compresses the parameters that tensor parallelism
+shards. The default group must be hocket's, because it knows the hosts.
 """
 
 from __future__ import annotations
