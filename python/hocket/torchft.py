@@ -4,6 +4,9 @@
     manager = torchft.Manager(pg=hocket.torchft.ProcessGroupHocket(), ...)
 
 See docs/guides/torchft.md.
+
+Each new quorum aborts and replaces the communicator. If wait(timeout) expires on a send or receive,
+the group raises Aborted until the next quorum, so a late checkpoint cannot overwrite weights.
 """
 
 from __future__ import annotations

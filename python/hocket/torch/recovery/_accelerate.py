@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes Accelerate follow the default group. It caches the rank and the size, and has no hook."""
+"""Makes Accelerate follow the default group. It caches the rank and the size, and has no hook.
+
+A prepared scheduler keeps stepping once for each of the job's first ranks, because the global batch
+does not change. A recovery restores it, and the count of accumulate().
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 
 A loop may keep the Work of one step in a variable, and wait for it in the next. After a rollback
 that variable can hold an operation of the failed attempt, whose error was handled already.
+
+A snapshot first waits for pending collectives. If a later step calls wait() on a Work that a
+recovery has cancelled, the call raises Invalid. It returns only if the recovery has restored the
+output, which must then be a tensor of a module, or in the state_dict() of another argument.
 """
 
 from __future__ import annotations

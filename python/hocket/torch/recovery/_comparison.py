@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares the replicas of a FaultTolerant loop, and repairs those that differ."""
+"""Compares the replicas of a FaultTolerant loop, and repairs those that differ.
+
+A difference in state that DDP does not train only causes a warning, since rank 0 alone may update
+averaged weights. Outside of a recovery, only ranks that have joined take another rank's values.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,13 @@
 
 An evaluation begins and ends within a step. Training keeps a position in the rank's share from step
 to step, which means nothing for another number of ranks.
+
+A subclass that computes its share in its constructor cannot follow, so the program must create that
+for each evaluation.
+
+hocket sees how the set-up uses a sampler only under hocket run --min-ranks, or with
+HOCKET_HEARTBEAT_TIMEOUT or HOCKET_JOIN_DIR. Otherwise, a change of ranks before the sampler's first
+evaluation raises Invalid.
 """
 
 from __future__ import annotations

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""FaultTolerant: a data-parallel training loop that continues after ranks have died."""
+"""FaultTolerant: a data-parallel training loop that continues after ranks have died.
+
+Rank 0 decides when the loop has ended. If it dies before that, a survivor becomes rank 0 and can
+save the model. While there is room, the job looks for new processes after each snapshot.
+
+Also under HOCKET_REPLACE=gloo, a dead rank fails all operations of its groups while the loop runs,
+and new_group does not wait. gloo:cpu is refused, because its Gloo group cannot shrink.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The arguments of the loop, which a joining process takes from the job."""
+"""The arguments of the loop, which a joining process takes from the job.
+
+The process takes the job's number of steps, snapshot_every, and the arguments of
+ElasticBatchSampler and LocalSGD, and warns if its own differ. If its data set has another length,
+it raises Invalid, and the job continues without it.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Defers a preemption notice, which is a SIGTERM, to the end of the step."""
+"""Defers a preemption notice, which is a SIGTERM, to the end of the step.
+
+The ranks agree on it by an all_reduce of 8 bytes at the end of each step. With gradient
+accumulation or local SGD, only the steps that update or synchronize have one.
+
+If the signal also kills DataLoader workers, batches() starts new ones. If another loader fails, the
+rank leaves at once, and the others repeat the step.
+"""
 
 from __future__ import annotations
 

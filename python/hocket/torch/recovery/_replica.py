@@ -1,5 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One rank's copy of the training state, and its rollback to a snapshot."""
+"""One rank's copy of the training state, and its rollback to a snapshot.
+
+Gradients take no time to copy if zero_grad() drops them, which set_to_none=False and
+gradient_as_bucket_view prevent.
+
+A snapshot is postponed until an optimizer has made a step and no gradients from no_sync are left,
+since a dead rank's share of those would be lost.
+
+A rank receives another's state into its own tensors, and returns to its snapshot if the sender
+dies. With a custom load_state_dict or load hooks, it needs memory for one more copy. It keeps what
+may differ between ranks:
+
+- Attributes that training has not changed, such as a rank number stored in a module.
+- Its random generators, if their seeds differ by rank. A new rank seeds those anew, at random.
+
+Under local SGD, each rank restores its own inner optimizer, unless it receives another's snapshot.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 """The process groups of a joining process during its set-up. They need no other rank.
 
 The running ranks are past the collectives of the program's set-up, such as DDP's constructor.
+
+The process sees the job's first size and is never rank 0. If that size is 1, it is rank 1 of 2.
 """
 
 from __future__ import annotations

@@ -3,6 +3,21 @@
 
 PyTorch's weights_only does not suffice: it calls whatever it allows, cannot fill subclasses of dict
 and list, and has one allow list for the process. So it only loads the tensors.
+
+It loads only these objects:
+
+- Tensors, NumPy's arrays and generators, and the standard library's common data types, such as
+  argparse.Namespace, Path, defaultdict and datetime.
+- Instances of the classes in its own state, such as an OmegaConf configuration.
+- The functions, methods and classes that its own state refers to. The pickle may not call them.
+- Dataclasses, named tuples and enums of the script, and of the packages that define the arguments
+  of FaultTolerant. Hooks such as __setstate__ exclude a dataclass or a named tuple.
+- The classes of packages other than PyTorch that define its optimizers.
+- What the program has passed to torch.serialization.add_safe_globals.
+
+FaultTolerant's constructor raises Invalid if the rank's own state needs more, or cannot be pickled.
+Functions such as eval or os.system are refused even there. A joining rank has only the state of its
+set-up, so the transfer raises Invalid for a class that training has added.
 """
 
 from __future__ import annotations

@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""checkpoint_on_failure for the Trainer of lightning.pytorch and pytorch_lightning."""
+"""checkpoint_on_failure for the Trainer of lightning.pytorch and pytorch_lightning.
+
+After a restart, hocket loads and discards the epoch's earlier batches, unless the loader has
+load_state_dict. An interrupted evaluation is repeated.
+
+Manual optimization and LBFGS cost a copy of the state in each step. If a collective fails inside
+other updates, such as in on_optimizer_step, the run may resume from an earlier checkpoint. If
+Lightning resumes at max_steps, it runs no ModelCheckpoint, so step=N.ckpt stays instead.
+"""
 
 from __future__ import annotations
 

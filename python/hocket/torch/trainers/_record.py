@@ -1,5 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The folder of an unfinished run, which names its newest whole checkpoint."""
+"""The folder of an unfinished run, which names its newest whole checkpoint.
+
+A checkpoint, also a periodic one, gets its name only once it is complete. Training ends with one
+more checkpoint, so that a failure in the rest of the script costs no step. When rank 0 exits, it
+deletes the folder and the checkpoints that the script has not asked for.
+
+resume_from_checkpoint and ckpt_path say where a run starts. A restart with the same value, or with
+the run's last periodic checkpoint, resumes from the newest step. Any other value is obeyed.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 
 Weights, optimizer and scheduler change only once a step's gradients are reduced. So a rank that
 fails in a collective holds the state of its last whole step, and needs no copy of it.
+
+Survivors save their random number generators. A rank that replaces a dead one may repeat earlier
+dropout masks.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""checkpoint_on_failure for the Trainer of Hugging Face Transformers."""
+"""checkpoint_on_failure for the Trainer of Hugging Face Transformers.
+
+After a restart, an interrupted evaluation is skipped. On another number of ranks, the Trainer
+derives its position in the data from the step and the new batch size.
+"""
 
 from __future__ import annotations
 
