@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells the library the stack with which the user's program makes a call."""
+"""Tells the library the stack with which the user's program makes a call.
+
+A Python without the GIL records no stacks, since that of a running thread cannot be read safely.
+"""
 
 from __future__ import annotations
 

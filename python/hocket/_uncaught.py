@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """An uncaught exception in one line: the other ranks' errors and `hocket run` give it as the reason
 why this rank ended.
+
+Limit: hocket why often lacks the line of a sys.exit. It also lacks an exception that the program,
+or Hydra, has caught before that.
 """
 
 from __future__ import annotations

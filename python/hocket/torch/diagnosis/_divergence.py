@@ -6,6 +6,10 @@ reached by all of them: one rank alone may run a forward pass, or skip its optim
 
 The weights must also differ before and after the last updates. Sharpness-aware training and weight
 noise change them only for the pass, and a sharded optimizer may broadcast them after its step.
+
+Such a program must copy the old values back: subtracting the noise leaves rounding errors, and then
+the replicas do differ. The step in an error counts the model's backward passes from 0, without
+those under no_sync.
 """
 
 from __future__ import annotations
