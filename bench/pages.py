@@ -13,7 +13,10 @@ from statistics import mode
 from common import ROOT
 
 BENCHMARKS = ROOT / "docs/benchmarks.md"
-PAGES = [ROOT / "bench/patterns.md", ROOT / "docs/validation.md"]  # the others with figures
+PAGES = [ROOT / "docs/validation.md"] + [  # the others with figures
+    ROOT / f"bench/{name}.md"
+    for name in ("calls", "diagnosis", "hosts", "interfaces", "patterns", "programs")
+]
 ORIGINS = ROOT / "docs/measured.json"  # the commit, the CPU and the release of each section
 
 
