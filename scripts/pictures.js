@@ -79,13 +79,20 @@ function wrap(play, width, height, label, style, content)
 /* What ranks hold at the start and after each round, side by side. */
 function pictureRow(play)
 {
-    const size = {width: 11, height: 8};
-    const step = play.columns * (size.width + 1) + 12;
-    const content = play.states.map((_, round) => drawGround(play, size, round * step) +
-        drawPaths(play, cellsOf(play, round), size, round * step) + '\n');
+    const size = {width: 19, height: 18};
+    const [left, top, gap] = [48, 20, 16];
+    const step = Math.max(play.columns * (size.width + 1), 56) + gap;
+    const states = play.states.map((_, round) => {
+        const x = left + round * step;
+        return `<text x="${x}" y="-7">${round ? `round ${round}` : 'start'}</text>` +
+            `${drawGround(play, size, x)}${drawPaths(play, cellsOf(play, round), size, x)}\n`;
+    });
+    const ranks = play.states[0].map((_, rank) =>
+        `<text x="0" y="${rank * (size.height + 1) + 14}">rank ${rank}</text>`);
+    const content = `<g transform="translate(0 ${top})">${ranks.join('')}\n${states.join('')}</g>`;
     const label = `${play.call.op} by ${play.name}, round by round`;
-    const height = play.call.ranks * (size.height + 1) - 1;
-    return wrap(play, play.states.length * step - 13, height, label, '', content.join(''));
+    const height = top + play.call.ranks * (size.height + 1);
+    return wrap(play, left + play.states.length * step - gap, height, label, '', content);
 }
 
 /* Is a cell still where it is while the next round moves it, or a copy of it? */

@@ -3,7 +3,13 @@
  * Decides which operations fail when a peer's process ends without hk_comm_destroy:
  *   - crash: all of them, as after a lost message;
  *   - clean exit (announced, or status 0): those that need the peer;
- *   - unknown: those that need the peer, and receives from any source. */
+ *   - unknown: those that need the peer, and receives from any source.
+ *
+ * Without an announcement, a peer that can see the exit status, through `hocket run` or /proc,
+ * takes 0 for a clean exit and anything else for a crash. Other peers assume a crash if they have a
+ * heartbeat timeout, or if a TCP connection closes. They see that close after the data in flight,
+ * which can take seconds on a saturated link. A peer that sees only resets, or a local process that
+ * is already reaped, cannot tell. It warns within 1 s. */
 #include "failure/failure.h"
 
 #include "diag/log.h"

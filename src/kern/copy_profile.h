@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The parameters of copies through shared memory, by CPU. Every profile works on every CPU. */
+ * The parameters of copies through shared memory, by CPU. Every profile works on every CPU.
+ *
+ * A profile's fragment is the default of HOCKET_SLOT_BYTES. That is 64 KiB if a communicator's
+ * ranks differ in their profiles or are oversubscribed. */
 #ifndef HKI_COPY_PROFILE_H
 #define HKI_COPY_PROFILE_H
 

@@ -14,7 +14,18 @@
  * 3. In a job on one host, that host without groups.
  *
  * Limit: if two dimensions of one size both meet 1, each keeps its own layout. Their groups are no
- * siblings, and either would send up to four times as much in the order of the other. */
+ * siblings, and either would send up to four times as much in the order of the other.
+ *
+ * For example, on hosts aabbccdd, ranks 0 to 3 round as ranks 4 to 7 do, but not as 0, 2, 4 and
+ * 6. A dimension within each host that spans its NUMA nodes or L3 groups keeps its layout too.
+ * So does a group that renumbers all ranks, which has no siblings.
+ *
+ * In 2, f16 and bf16 take the ring only above 2 KiB per rank, in groups of five or more, and f16
+ * averages never do. Nor do groups whose size is a power of two that divides each host's ranks,
+ * since tensor parallelism within hosts would lose precision.
+ *
+ * A group that bootstraps by itself, such as a subgroup beside NCCL's default group, cannot see
+ * the other hosts. It takes the ring if the launcher or PyTorch has more ranks. */
 #ifndef HKI_SIBLINGS_H
 #define HKI_SIBLINGS_H
 

@@ -31,7 +31,12 @@
  * Copied messages have at most 480 KiB in flight, which is 10 us at 400 Gbit/s; HOCKET_SLOTS
  * raises that. Azure's mana provider needs rdma-core 57, since hocket posts writes without
  * payload. With rdma-core before 35, or a kernel that does not report copy-on-fork, hocket calls
- * ibv_fork_init. Forked children then cannot access hk_mem_alloc memory that RDMA has used. */
+ * ibv_fork_init. Forked children then cannot access hk_mem_alloc memory that RDMA has used.
+ *
+ * Between buffers of hk_mem_alloc, sends are zero-copy above 64 KiB, or from 16 KiB if the
+ * receive was posted first. So are blocks from 16 KiB that a collective only moves, one by one,
+ * as in the last phase of an all_reduce. Operands of reductions, and all other memory, pass
+ * through the receiver's ring buffer. */
 #ifndef HKI_IB_H
 #define HKI_IB_H
 

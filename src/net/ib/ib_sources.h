@@ -2,7 +2,14 @@
  *
  * A source is a port with one of its GIDs and partitions. Each rank lists its sources and offers
  * their networks during bootstrap; from all offers, every rank then selects the same network.
- * Thread-safe. */
+ * Thread-safe.
+ *
+ * A subnet that all ranks are in beats a higher rate, with a warning. Among its fastest ports in
+ * that subnet, a rank takes the one nearest to its CPUs. The ranks of a host are spread over
+ * equal ones. With a subnet per host, each takes its fastest port.
+ *
+ * Of several VLANs or partitions, ranks take rank 0's first that all have, unless
+ * HOCKET_IB_ADDR_RANGE or HOCKET_IB_PKEY is set. `ibv_devinfo -v` shows the GID tables. */
 #ifndef HKI_IB_SOURCES_H
 #define HKI_IB_SOURCES_H
 

@@ -1,7 +1,18 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Chooses the address at which a peer is dialed, and explains why none works. The engine's lock is
- * held in the functions that take a link. */
+ * held in the functions that take a link.
+ *
+ * Peers try HOCKET_ADVERTISE_ADDR and the bootstrap network first, then IPv4 and IPv6, and last
+ * tunnels and software bridges. In PyTorch, the bootstrap network is the one that reaches the
+ * store.
+ * - A common physical network with a higher link speed, as the kernel reports it, takes
+ *   precedence.
+ * - The ranks of a host are spread over interfaces of equal speed that are in different subnets.
+ * - If the preferred address fails and another works, the process warns once and keeps using
+ *   that.
+ * - An address that has worked is retried for 60 s, so a short outage does not change the
+ *   network. */
 #ifndef HKI_TCP_ADDRESS_H
 #define HKI_TCP_ADDRESS_H
 

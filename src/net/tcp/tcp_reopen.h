@@ -5,7 +5,14 @@
  * Nothing is resent. The link keeps its queue and all that has arrived. Its dialer's next hello
  * says how many messages it has sent and received, and the other end compares that with its own
  * counts. If that takes long, both ends send their counts in RESET frames (src/control).
- * The engine's lock is held. */
+ * The engine's lock is held.
+ *
+ * After a connection has ended, a peer counts as lost in these cases:
+ * - Its host refuses new connections.
+ * - It is behind a firewall, so it cannot be dialed, and opens no other connection within 5 s.
+ * - Its port accepts, but it does not answer within 10 s. A sidecar or port forwarder accepts
+ *   even if nobody listens behind it, so only the peer's own answer counts. For the same reason,
+ *   a rank keeps waiting for a rank 0 that starts late. */
 #ifndef HKI_TCP_REOPEN_H
 #define HKI_TCP_REOPEN_H
 

@@ -5,7 +5,9 @@
  * than on two, since its messages carry the acknowledgements (measured over loopback).
  *
  * The receiver always has room for them, so an unread message blocks no other. A sender without
- * credit takes the channel's own link instead. The engine's lock is held. */
+ * credit takes the channel's own link instead. The engine's lock is held.
+ *
+ * Small means up to 8 KiB. Larger messages open a link for each channel and direction. */
 #ifndef HKI_TCP_SHARED_H
 #define HKI_TCP_SHARED_H
 
