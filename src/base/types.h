@@ -1,10 +1,20 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * The tables of element types and of reductions. Names, sizes, kernels, tools and Python take what
- * they need from here. docs/internals/extending.md says what else a new row needs.
+ * they need from here.
  *
  * A table is a macro that takes other macros as arguments, one for each kind of row. It expands to
- * one call of them for each row. HKI_NOT leaves out a kind. */
+ * one call of them for each row. HKI_NOT leaves out a kind.
+ *
+ * A new type needs a value just before HK_DTYPES in hocket.h, and a row of HKI_TYPES. Its load,
+ * combine and store go into kern/elem.h, or into kern/isa_*.c if hardware converts it.
+ *
+ * A new reduction needs a constant in hocket.h, a higher HK_REDOPS, a row of HKI_REDUCTIONS, and
+ * its expected result in tools/perf/perf_data.c. A new operator also needs a row of
+ * HKI_OPERATORS, its integer and float arithmetic in kern/elem.h, and its f16 vector form in
+ * kern/isa_*.c.
+ *
+ * Both need their name in python/hocket/_tables.py. */
 #ifndef HKI_TYPES_H
 #define HKI_TYPES_H
 

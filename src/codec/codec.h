@@ -21,7 +21,14 @@
  * Each block has its own bf16 scale. A scale per vector would need an extra pass, and one
  * outlier would erase all other values. Gradients often underflow f16. The scale is the largest
  * magnitude (onebit: the mean), so re-encoding is lossless. A non-finite value turns its block
- * into NaN, so that training scripts notice. */
+ * into NaN, so that training scripts notice.
+ *
+ * To add a codec, copy bf16.c. values.h has helpers for block scales.
+ * - Write branch-free C loops. HKI_CONVERSION compiles a portable and an AVX2 version.
+ * - Produce identical bits on all CPUs: no fused multiply-add, and no summation order that
+ *   depends on the vector width.
+ * - Keep non-finite values non-finite, and all-zero blocks zero.
+ * - codec_test prints the measured value for `error`, and `make bench` the speed. */
 #ifndef HKI_CODEC_H
 #define HKI_CODEC_H
 

@@ -24,7 +24,13 @@
  * hki_fold_by sets the floating-point environment to round-to-nearest without FTZ and DAZ, and
  * restores it at the end.
  *
- * Any thread may call these functions. They take no lock, allocate nothing and keep no pointer. */
+ * Any thread may call these functions. They take no lock, allocate nothing and keep no pointer.
+ *
+ * Guard a new isa_NAME.c by feature macros, and set its compiler flags in cmake/library.cmake.
+ * fold_body.h generates its table from vector loads, stores and operators; HKI_OWN_TYPES
+ * restricts that to some types. kern_test requires the reference's bits, also for NaNs and
+ * subnormals. So do not use fused multiply-add, or change the floating-point mode, which
+ * hki_fold_by sets. */
 #ifndef HKI_KERN_H
 #define HKI_KERN_H
 

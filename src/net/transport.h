@@ -3,7 +3,13 @@
  * A transport moves data between ranks through endpoints (net/lane.h). It is one folder,
  * src/net/NAME, that defines one hki_transport. Failure detection is not its job: see src/control.
  *
- * The engine's lock is held in all functions, and only `revoke` may wait. */
+ * The engine's lock is held in all functions, and only `revoke` may wait.
+ *
+ * A new transport defines hki_transport_NAME, with a new `id` from the list below. Unless
+ * HOCKET_TRANSPORT names one, hocket uses the highest `preference` for each `reach`. Fast paths
+ * and zero-copy are optional. For HK_SCOPE_PEER, the endpoint needs `drop`. On invalid input,
+ * fail the endpoint with HK_CORRUPT and the sender's rank. The conformance suite covers every
+ * registered transport, and tests/fault/control_plane_test.c has a small, complete one. */
 #ifndef HKI_TRANSPORT_H
 #define HKI_TRANSPORT_H
 

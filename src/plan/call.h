@@ -12,7 +12,16 @@
  * the same parts as all_reduce. Otherwise the vector is cut at multiples of 64 bytes, and the last
  * part takes the rest. Parts depend only on count, their number and the element size.
  *
- * All functions are pure. Calls are valid: whoever makes one has checked it. */
+ * All functions are pure. Calls are valid: whoever makes one has checked it.
+ *
+ * A new operation needs:
+ * - a value at the end of hki_op, since traces store it, and a row of HKI_OPERATIONS before
+ *   barrier, which drives argument checks, checker and messages;
+ * - a higher HKI_WIRE_VERSION (net/net.h) if the current one was released, since later
+ *   operations are renumbered;
+ * - an algorithm in src/algo, or a bit in an existing one's `ops`;
+ * - its function in hocket.h, api/collective.c and scripts/reference.ini;
+ * - its call in tools/perf/perf_ops.c, and in _library.py and _comm.py of python/hocket. */
 #ifndef HKI_CALL_H
 #define HKI_CALL_H
 

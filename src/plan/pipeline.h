@@ -6,7 +6,10 @@
  * In iteration t, a step of stage s works on chunk t - s * lag. So a send that needs the messages
  * of the stage before does not delay that stage's next `lag` chunks. Both ends of a message have
  * the same stage. Each iteration is therefore a part of the checker's graph, and cannot deadlock.
- */
+ *
+ * Sends and FIFOs follow the order of iterations. For example, with a lag of 8, a rank sends its
+ * parts of chunks 0 to 8 before its first result. Stages need no further slots. Steps of different
+ * stages are not fused. */
 #ifndef HKI_PIPELINE_H
 #define HKI_PIPELINE_H
 

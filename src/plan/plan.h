@@ -14,12 +14,12 @@
  * nothing.
  *
  * A message carries the blocks of its slice one after another. If all its blocks are empty, the
- * builder drops the transfer at both ends. In all_to_all_v no rank knows all counts, so there a
- * token takes the place of an empty transfer. Tokens are never dropped.
+ * builder drops the transfer at both ends. In all_to_all_v, gather_v and scatter_v a token takes
+ * its place, so that the ranks can compare counts. Tokens are never dropped.
  *
- * If the call has a codec, messages between hosts are encoded. All messages of one step are, or
- * none. A step that writes a slice and sends it encoded leaves there what the receivers decode, so
- * all ranks have the same bits. A SEND changes nothing.
+ * With a codec, messages between hosts are encoded, or only those between declared sites. All
+ * messages of one step are, or none. A step that writes a slice and sends it encoded leaves there
+ * what the receivers decode, so all ranks have the same bits. A SEND changes nothing.
  *
  * One thread at a time uses a plan. Slices and arrays of peers are copied. */
 #ifndef HKI_PLAN_H

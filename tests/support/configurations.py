@@ -2,7 +2,11 @@
 """Everything that a user can switch. The random tests draw their configurations from this table.
 
 Each generator runs configurations that together have every valid pair of the values it supports.
-Run this file to see how many those are.
+Run this file to see how many those are. The sampled tier runs some of them.
+
+A pair that cannot work belongs in REFUSED, and must raise an error that names both settings. RDMA
+runs only with the C programs, on the mock device. The programs also draw the number of CPUs, since
+it decides whether a rank gets worker threads.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ usage: delay_switch.py TAP_DESCRIPTOR...
 There is one for each host. Hosts behind one uplink have the same, and its `Link` is their first's.
 Each line of standard input holds the `Link` of every host, in JSON. The switch ends with its input.
 Segmentation is offloaded, so a packet has up to 64 KiB, which are delayed or lost together.
+
+A test passes each host's `Link` to `testbed.create`, or sets TESTBED_LINK.
 """
 
 from __future__ import annotations

@@ -1,5 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Checks that whatever ends on Gloo ends in its place: drawn programs, or late ranks."""
+"""Checks that whatever ends on Gloo ends in its place: drawn programs, or late ranks.
+
+It covers the native and the Python backend, on one host, TCP, uneven hosts, sites and worker
+threads. In a drawn program, ranks wait for each other between their calls, and share tensors.
+Values are compared unless the program has a race. It never races with a pending collective, since
+hocket orders such calls.
+
+A late rank enters a collective after the others. Each rank that returns without it on Gloo must do
+so on hocket. The cases cover each collective and size class, on 2 to 8 ranks. A failure prints the
+case, and the command that replays it.
+"""
 
 from __future__ import annotations
 
