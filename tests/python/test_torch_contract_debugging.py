@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import ctypes
 import json
 import os
 import pickle
@@ -16,10 +17,21 @@ torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
 
 import torch.distributed._functional_collectives as funcol  # noqa: E402
-from contract import LONG, ON_GLOO, after_rank_0, both_names, run, start, total  # noqa: E402
+from contract import (  # noqa: E402
+    LONG,
+    ON_GLOO,
+    after_rank_0,
+    both_backends,
+    both_names,
+    run,
+    run_on_backend,
+    start,
+    total,
+)
 from torch.distributed.tensor.debug import CommDebugMode  # noqa: E402
 
 c10d = torch._C._distributed_c10d
+LATE_SECONDS = 0.3
 
 
 def detail(rank, ranks, place, name):
@@ -68,8 +80,7 @@ def profiler(rank, ranks, place, name):
         dist.all_gather([torch.ones(5), torch.ones(5)], torch.ones(5))
         dist.recv(torch.ones(6), 0) if rank else dist.send(torch.ones(6), 1)
         dist.barrier()
-    # Gloo has no event for the time spent in wait().
-    events = [event for event in profile.function_events if event.name != "hocket:wait"]
+    events = profile.function_events
     assert "c10d::allreduce_" in {event.name for event in events}
     ours = sorted((e.name, e.input_shapes) for e in events if e.name.startswith(f"{name}:"))
     assert ours == [
@@ -92,6 +103,97 @@ def profiler(rank, ranks, place, name):
 @both_names
 def test_profiler_events(tmp_path, name):
     run(2, tmp_path, profiler, name)
+
+
+def event_seconds(profile, name):
+    events = [e for e in profile.function_events if e.name.startswith(f"{name}:")]
+    assert all(event.is_async for event in events)
+    return [event.time_range.elapsed_us() / 1e6 for event in events]
+
+
+def late_rank(rank, ranks, place, backend, name):
+    world, x, y = start(rank, ranks, place, name, backend), torch.ones(2), torch.ones(4)
+
+    def coalescing_block():
+        world._start_coalescing(x.device)
+        for t in x, y:
+            world.allreduce([t])
+        return world._end_coalescing(x.device)
+
+    calls = [
+        lambda: dist.all_reduce(x, async_op=True),
+        lambda: dist.all_reduce(y[::2], async_op=True).get_future(),
+        lambda: dist.broadcast(x, 1, async_op=True),
+        lambda: dist.all_gather(list(y.chunk(2)), x, async_op=True),
+        lambda: world.allreduce_coalesced([x, y]),
+        lambda: dist.barrier(async_op=True),
+        lambda: dist.isend(x, 0) if rank else dist.irecv(x, 1),
+    ]
+    shortest = []
+    for i, call in enumerate(calls + [coalescing_block] * (name == "hocket")):
+        if rank:  # it is late, and has no profiler
+            wait_until(f"{place}.{i}")
+            time.sleep(LATE_SECONDS)
+            call().wait()
+            continue
+        with torch.autograd.profiler.profile() as profile:
+            work = call()
+            say(f"{place}.{i}")
+            work.wait()
+        shortest.append(min(event_seconds(profile, name), default=0))
+    assert rank or min(shortest) > LATE_SECONDS / 2, shortest
+    stop()
+
+
+@both_names
+@both_backends
+def test_a_profiler_event_includes_the_wait_for_a_late_rank(tmp_path, backend, name):
+    run_on_backend(2, tmp_path, late_rank, backend, name)
+
+
+def late_wait(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
+    with torch.autograd.profiler.profile() as profile:
+        dist.barrier()
+        time.sleep(0.1 * rank)
+        work = dist.all_reduce(x := torch.ones(1), async_op=True)
+        time.sleep(2)
+        work.wait()
+    assert max(event_seconds(profile, "gloo")[1:]) < 1.5 and x.item() == 2
+    stop()
+
+
+@both_backends
+def test_a_profiler_event_ends_before_a_late_wait(tmp_path, backend):
+    run_on_backend(2, tmp_path, late_wait, backend)
+
+
+def outlasts_profiler(rank, ranks, place, backend):
+    start(rank, ranks, place, "gloo", backend)
+    # With this M_MMAP_THRESHOLD, a write to a profiler's freed events is a segmentation fault.
+    ctypes.CDLL(None).mallopt(-3, 4096)
+    schedule = torch.profiler.schedule(wait=0, warmup=1, active=1)
+    for i, second in enumerate([False, True]):
+        tensors = [torch.ones(1) for _ in range(1500)]
+        if rank:
+            wait_until(f"{place}.{i}")
+        with torch.profiler.profile(schedule=schedule) as profile:
+            profile.step()
+            works = [dist.all_reduce(x, async_op=True) for x in tensors]
+            works.append(dist.isend(torch.ones(1), 0) if rank else dist.irecv(torch.ones(1), 1))
+            for _ in range(1 + second):
+                profile.step()
+            say(f"{place}.{i}")
+            for work in works:
+                work.wait()
+        assert torch.cat(tensors).eq(2).all()
+    stop()
+
+
+@pytest.mark.skipif(ON_GLOO, reason="Gloo hangs in it")
+@both_backends
+def test_operations_may_outlast_the_cycle_of_a_profiler(tmp_path, backend):
+    run_on_backend(2, tmp_path, outlasts_profiler, backend)
 
 
 def start_recording(rank, ranks, place, name, size=None):

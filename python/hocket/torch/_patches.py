@@ -115,6 +115,11 @@ PATCHES = {
     "shutdown": Patch(
         (f"{_C10D}:_shutdown_backend",), "Up to 2.6, destroy_process_group shuts down only NCCL."
     ),
+    # With its first operation under a profiler.
+    "profiler_stop": Patch(
+        ("torch.autograd:_disable_profiler", "torch.autograd.profiler:_disable_profiler"),
+        "An event that ends after its profiler has stopped writes to freed memory.",
+    ),
     # With the first Python backend in a group that has other backends too.
     "wrapped_work": Patch(
         tuple(

@@ -154,6 +154,11 @@ class Call:
         self.accesses: list[Access] = []  # what later calls may have to follow
         self.predecessors: list[Request | Call] = []
         self.copies: list[Callable[[], Any]] = []  # of its inputs, if it is gated
+        self.events: list[Callable[[Request], None]] = []  # tie profiler events to a request
+
+    def take_events(self) -> list[Callable[[Request], None]]:
+        events, self.events = self.events, []
+        return events
 
     def take_layout(self) -> Layout | None:
         layout, self.layout = self.layout, None

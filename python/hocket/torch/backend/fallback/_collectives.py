@@ -192,6 +192,8 @@ class Collectives:
     def _track(self, request: Request, result: LT, collective: bool) -> None:
         """Makes an asynchronous operation known to wait_tensor, and a collective to barrier."""
         register_in_flight(request, result)
+        for end_with in _accesses.current.call.take_events():
+            end_with(request)
         request.is_collective |= collective
         self._index.add(request, _accesses.current.call.lasting_accesses())
         if request.sends:
@@ -398,15 +400,13 @@ class Collectives:
             collected.append((calls[0], storages((keep, result)), after))
             self._local.batch.accesses += (lasting := _accesses.current.call.lasting_accesses())
             self._local.index.add(self._local.batch, lasting)
+            self._local.batch.events += _accesses.current.call.take_events()
             self._local.result += result
             return work(None, result)
         if collected is not None:  # it may follow a collected one
             self._issue_collected()
-        with (
-            event(f"{self._title}:{name.removeprefix('hk_')}", inputs)
-            if name and _profiled()
-            else nullcontext()
-        ):
+        name = name.removeprefix("hk_")
+        with event(f"{self._title}:{name}", inputs) if name and _profiled() else nullcontext():
             is_collective = all(call[0] not in self._point_to_point for call in calls)
             request = self._submit_group(calls, storages(keep), after, is_collective)
             if not getattr(opts, "asyncOp", True) and collected is None:

@@ -31,6 +31,7 @@ from ...._handle import Request
 from ... import _patches
 from ...base._behavior import HOCKET, Behavior
 from ...extension._build import torch_version
+from . import _accesses
 
 _ZERO = timedelta(0)
 _THREAD_NAME = "hocket-futures"
@@ -310,27 +311,54 @@ def finish_in_background(request: Request) -> None:
 # ---- Under a profiler
 
 
+_event_enders = _Completers()
+_open_events: dict[_EventEnd, bool] = {}
+_events_lock = _threads.RLock()
+_watch_profilers = functools.cache(lambda: _patches.apply("profiler_stop", _ending_events))
+
+
+class _EventEnd(Future[None]):
+    """Complete it in another thread: that is how a profiler knows an asynchronous event."""
+
+    def set_result(self, result: None) -> None:
+        with _events_lock:
+            if _open_events.pop(self, False):
+                super().set_result(result)
+
+
+def _ending_events(disable: Callable[[], Any], _name: str) -> Callable[[], Any]:
+    def disable_profiler() -> Any:
+        with _events_lock:
+            while _open_events:
+                _threads.start(lambda: Future.set_result(_open_events.popitem()[0], None)).wait()
+            return disable()
+
+    return disable_profiler
+
+
 @contextmanager
 def event(title: str, inputs: list[torch.Tensor]) -> Iterator[None]:
-    """What is done inside is an asynchronous event, which a profiler knows by that it ends in
-    another thread.
-
-    It never outlasts the call: an event that ends when its profiler is gone would write where that
-    was.
-    """
-    record = torch.autograd._record_function_with_args_enter(title, *inputs)
-    base: Future[Any] = Future()
-    torch.ops.profiler._call_end_callbacks_on_jit_fut._RecordFunction(record, base)
+    """Records what is done inside, or up to a request's end if it is taken from the call."""
+    call, end = _accesses.current.call, _EventEnd()
+    with _events_lock:
+        _watch_profilers()
+        record = torch.autograd._record_function_with_args_enter(title, *inputs)
+        torch.ops.profiler._call_end_callbacks_on_jit_fut._RecordFunction(record, end)
+        _open_events[end] = True
+    if is_offered := torch.autograd.profiler._is_profiler_enabled:  # else its stop is not seen
+        call.events.append(lambda request: _event_enders.add(request, end))
     try:
         yield
     finally:
-        _threads.start(lambda: base.set_result(None)).wait()
+        if call.take_events() or not is_offered:
+            _threads.start(lambda: end.set_result(None)).wait()
 
 
 def _after_fork() -> None:
     """The threads are the parent's."""
-    global _completers, _output_writers
+    global _completers, _output_writers, _event_enders, _events_lock
     _completers, _output_writers = _Completers(), _Completers()
+    _event_enders, _events_lock = _Completers(), _threads.RLock()
 
 
 os.register_at_fork(after_in_child=_after_fork)
@@ -340,3 +368,4 @@ def stop(seconds: float = 2.0) -> None:
     """Ends the threads that complete futures."""
     _completers.stop(seconds)
     _output_writers.stop(seconds)
+    _event_enders.stop(seconds)

@@ -92,7 +92,7 @@ void FutureThreads::run(bool is_extra, bool rotates)
         grow_if_needed();
         lock.unlock();
         try {
-            work->complete_future();
+            if (work->owes_future.exchange(false)) work->complete_future();
         } catch (const std::exception &error) {
             TORCH_WARN("hocket: the callback of a future failed: ", error.what());
         }

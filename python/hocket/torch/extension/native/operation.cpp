@@ -4,6 +4,7 @@
 #include "call_site.hpp"
 #include "device.hpp"
 #include "flight_recorder.hpp"
+#include "future_threads.hpp"
 
 #include <c10/util/hash.h>
 
@@ -181,6 +182,7 @@ BaseWorkPtr Operation::issue(Issue call)
 {
     Communicator &communicator = *communicator_;
     Work &work = *work_;
+    const bool is_profiled = event_.may_outlive_call() && (mode_.async || is_coalesced_);
     earlier_.clear();
     {
         const Communicator::Use use(communicator);
@@ -219,8 +221,11 @@ BaseWorkPtr Operation::issue(Issue call)
             work.buffers.leak_if_gpu_busy(communicator.comm);
             throw communicator.error(status);
         }
+        if (is_profiled) work.profiler_event.emplace(std::move(event_));
         work.start();
     }
+    // As in Gloo, the event of a send or receive may last until it is waited for.
+    if (is_profiled && work.is_collective()) FutureThreads::instance().add(work_);
     if (((mode_.async || is_coalesced_) && work.needs_copy_back()) || work.is_gated())
         communicator.start_polling();
     if (is_coalesced_) return backend_.coalesce(std::move(work_));

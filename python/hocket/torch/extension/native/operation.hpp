@@ -80,7 +80,7 @@ class Operation : public Caller {
     const at::TensorList inputs_, outputs_;
     const Mode mode_;
     const bool is_coalesced_;
-    const ProfilerEvent event_;
+    ProfilerEvent event_;
     WorkPtr work_;
     std::vector<WorkPtr> earlier_; // what order() compares with, the oldest first
     size_t earlier_count_ = 0;     // of all pending operations

@@ -4,7 +4,6 @@
 #include "device.hpp"
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
-#include "profiler.hpp"
 
 #include <c10/core/StreamGuard.h>
 #include <c10/util/ScopeExit.h>
@@ -146,6 +145,7 @@ void Work::settle(hk_status status)
         error_ = std::current_exception();
     }
     if (record_id) FlightRecorder::instance().retire(record_id, !error_);
+    profiler_event.reset();
     done_ = true;
 }
 
@@ -260,7 +260,6 @@ void Work::update_request()
 void Work::block(std::chrono::milliseconds timeout)
 {
     communicator_->check_process();
-    const ProfilerEvent event("hocket", "wait", {});
     const double seconds = to_seconds(timeout);
     const bool starts_timeout = timeout == kNoTimeout;
     if (starts_timeout) set_timeout(communicator_->timeout_us);
@@ -348,6 +347,7 @@ c10::intrusive_ptr<c10::ivalue::Future> Work::getFuture()
         complete_future(); // it has no callbacks yet
     } else {
         set_timeout(communicator_->timeout_us);
+        owes_future = true;
         FutureThreads::instance().add(self());
     }
     return future_;

@@ -4,6 +4,7 @@
 
 #include "buffers.hpp"
 #include "communicator.hpp"
+#include "profiler.hpp"
 #include "torch_versions.hpp"
 
 #include <torch/csrc/distributed/c10d/Work.hpp>
@@ -47,9 +48,11 @@ class Work final : public c10d::Work {
     uint64_t sequence_number = 0;
     uint64_t place = 0;     // among the pending operations, from 1; their Communicator sets it
     uint64_t record_id = 0; // in the flight recorder; 0: none
+    std::optional<ProfilerEvent> profiler_event; // ends with the operation
 
     const pthread_t issuer = pthread_self();
-    std::atomic<pthread_t> waiter{0}; // a thread that is blocked in wait(), or 0
+    std::atomic<pthread_t> waiter{0};     // a thread that is blocked in wait(), or 0
+    std::atomic<bool> owes_future{false}; // the future thread that clears it completes the future
 
     // Makes it complete only when these are, the oldest of which is first. Call it before start().
     void follow(std::vector<WorkPtr>);
