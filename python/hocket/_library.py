@@ -185,6 +185,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_announce_exit": (None, []),
     "hk_announce_startup": (None, [c_char_p, c_char_p, _I, _I, _I, _I]),
     "hk_tool_flight_creation": (None, [_P, _I, c_char_p]),
+    "hk_tool_flight_blocked_ns": (c_uint64, [_P]),
     "hk_tool_flight_message": (None, [c_char_p]),
     "hk_tool_flight_versions": (None, [c_char_p]),
     "hk_tool_flight_store": (None, [c_char_p, c_char_p]),

@@ -70,3 +70,15 @@ def read(handle: Handle) -> Stats:
         if status := handle.lib.free.hk_stats(handle.at, record):
             raise handle.error(status)
     return parse(record.raw)
+
+
+def read_flat(handle: Handle) -> dict[str, float]:
+    with handle._lock:
+        blocked_ns = handle.at and handle.lib.hold.hk_tool_flight_blocked_ns(handle.at)
+    fields = {"blocked_ns": blocked_ns, **read(handle)._asdict()}
+    for path, link in zip(("shm", "net"), fields.pop("links")):
+        fields |= {f"{path}_{name}": count for name, count in zip(link._fields[1:], link[1:])}
+    # From elapsed_ns, timed and trace_events on: each range is counted only if its first field is.
+    ranges = Stats._fields[6:19], Stats._fields[13:16], Stats._fields[16:18]
+    absent = {name for names in ranges if not fields[names[0]] for name in names}
+    return {name: float(value) for name, value in fields.items() if name not in absent}

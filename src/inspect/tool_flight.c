@@ -76,6 +76,11 @@ HK_API void hk_tool_flight_exiting(void) { hki_flight_files_defer(); }
 
 HK_API void hk_tool_flight_exit(int code) { hki_flight_files_exit((uint8_t)code); }
 
+HK_API uint64_t hk_tool_flight_blocked_ns(hk_comm *comm)
+{
+    return __atomic_load_n(&comm->engine->recorder.record->header.now.blocked_ns, __ATOMIC_RELAXED);
+}
+
 HK_API void hk_tool_name_tag(hk_comm *comm, int tag, const char *name)
 {
     hki_tag_name_set(&comm->engine->recorder, tag, name);

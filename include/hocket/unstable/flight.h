@@ -28,6 +28,8 @@ typedef struct hk_flight_creation {
 /* Records that the calling thread creates a group. Repeat it, from any thread, to record that it
  * still waits. The last call has `is_over`, and the error's text if it was a timeout. */
 HK_API void hk_tool_flight_creation(hk_flight_creation *, int is_over, const char *timeout);
+/* Returns hk_flight_counters.blocked_ns of this process, as of its last update. */
+HK_API uint64_t hk_tool_flight_blocked_ns(hk_comm *);
 /* Records an exit code just before _exit(), which runs no exit handler. */
 HK_API void hk_tool_flight_exit(int code);
 /* Records the exception because of which a communicator is about to be destroyed, and keeps the

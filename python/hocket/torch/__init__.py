@@ -16,7 +16,7 @@ from typing import Any
 import torch.distributed as dist
 
 
-from .. import _values
+from .. import _stats, _values
 from . import _pickle_paths
 from ._compile import leave_alone
 from ._create import create
@@ -33,7 +33,7 @@ from .trainers._entry import checkpoint_on_failure
 from .training._gradient_wire import compress_by_variable
 from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from .training._local_sgd import LocalSGD
-from .training._memory import empty, empty_like, register_, register_ddp_buckets, zeros
+from .training._memory import empty, empty_like, of, register_, register_ddp_buckets, zeros
 from .training._wire import WireState, wire_hook
 
 __all__ = [
@@ -57,6 +57,7 @@ __all__ = [
     "register_ddp_buckets",
     "replace",
     "set_default",
+    "stats",
     "wire_hook",
     "zeros",
 ]
@@ -80,6 +81,11 @@ def monitored_barrier(
     """
     group = group if group is not None else dist.distributed_c10d._get_default_group()
     (backend_of(group) or group).monitored_barrier(timeout, wait_all_ranks)
+
+
+def stats(group: Any = None) -> dict[str, float]:
+    """Returns this rank's statistics of a group as flat numbers, as for TensorBoard."""
+    return _stats.read_flat(of(group, "stats")._handle)
 
 
 leave_alone("hocket")

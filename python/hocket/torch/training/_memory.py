@@ -26,7 +26,8 @@ def of(group: Any, what: str) -> Any:
     group = group if group is not None else dist.distributed_c10d._get_default_group()
     ours = backend_of(group)
     if ours is None:
-        raise Invalid(f"{what}: the group's backend is {dist.get_backend(group)}, not hocket")
+        cause = f"the backend of `group` is {dist.get_backend(group)}, not hocket"
+        raise Invalid(f"rank {dist.get_rank()}: {what}: {cause}: create it with backend='hocket'")
     return ours
 
 
