@@ -46,7 +46,8 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	docs docs-check pictures lint lint-extension clean compat benchmarks torch-differential sweep \
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
-	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress frameworks
+	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress \
+	frameworks monitoring
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -212,6 +213,12 @@ why-check: all
 	@$(if $(ARGS),,$(MAKE) -s test-python && HOCKET_TEST_SAMPLE=all \
 		tests/run_python.sh $(BUILD_DIR) tests/python/test_torch_why*.py \
 		&& scripts/with_torch $(BUILD_DIR) tests/campaigns/why_trainers.py)
+
+# make monitoring [ARGS="-k hang"]: the alert rules with Prometheus and node_exporter on emulated
+# hosts, and `hocket report` on a Trainer job, in a browser. Needs root.
+monitoring: all test-python
+	@scripts/setup monitoring
+	@tests/run_python.sh $(BUILD_DIR) tests/monitoring $(ARGS)
 
 # make side-effects [ARGS=--quick] [PYTHONS='3.9 3.15']: ends 300 jobs on each Python while their
 # stacks are taken, and compares processes on hocket with one on Gloo.

@@ -66,6 +66,7 @@ stage(release gradient-wire.images "${all} make gradient-wire ARGS='--only image
 stage(release why "make why-check ARGS=--quick && \
     make why-check ARGS=\"--quick ${seed} --outliers 2\" && \
     tests/campaigns/why_links --quick ${seed}")
+stage(release monitoring "make monitoring ARGS='-k \"promtool or recovered or page\"'")
 stage(release doctor "${all} make doctor-check")
 stage(release show "make show-check")
 stage(release side-effects "make side-effects ARGS=--quick")
@@ -107,6 +108,7 @@ stage(campaigns wire.digits "make wire ARGS='--rate 1gbit --tasks digits'")
 stage(campaigns wire.text "make wire ARGS='--rate 1gbit --tasks text'")
 stage(campaigns why.ranks "make why-check")
 stage(campaigns why.links "set -x && tests/campaigns/why_links --seed $RANDOM")
+stage(campaigns monitoring "make monitoring")
 stage(campaigns show "make show-check")
 stage(campaigns side-effects "make side-effects")
 stage(campaigns rdma "make rdma-check ARGS=--shard={}/4" 4)

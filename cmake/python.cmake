@@ -15,7 +15,8 @@ install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.s
 install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so.0)
 install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
 # Messages and --help cite these pages.
-install(DIRECTORY docs DESTINATION hocket FILES_MATCHING PATTERN *.md PATTERN pictures EXCLUDE)
+install(DIRECTORY docs DESTINATION hocket FILES_MATCHING PATTERN *.md PATTERN *.yml
+        PATTERN pictures EXCLUDE)
 install(FILES python/hocket_jax.pth DESTINATION .)
 # The native PyTorch backend is compiled against these headers when it is first used.
 install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)

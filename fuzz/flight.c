@@ -5,6 +5,7 @@
 #include "diag/recorder.h"
 #include "control/query.h"
 #include "plan/call.h"
+#include "why/job_events.h"
 #include "why/lines.h"
 #include "why/view.h"
 #include "target.h"
@@ -84,6 +85,9 @@ static void add_with_history(flight_job *job, const small_record *start, uint32_
     r.start = *start;
     r.context.nsites = 1;
     r.context.sites[0] = (hk_flight_site){.comm = 1, .line = "a.py:1 in f"};
+    hk_flight_log *log = &r.context.log;
+    *log = (hk_flight_log){0};
+    if (data[rank] & 64) memcpy(&log->events, data, hki_min(size, sizeof log->events));
     memset(h, 0, offsetof(hk_flight_history, samples));
     h->interrupt_ns = start->header.now.at_ns;
     h->waits[0] = start->comms[!rank];
@@ -126,6 +130,7 @@ static void analyze(flight_job *job)
         lines_print(&c, all, to);
         lines_print_stacks(&c, all, to);
     }
+    job_events_print(&c, 1, to);
     view_calls(job, job->ranks, RING, to);
     view_json(&c, 0, RING, to);
     fclose(to);

@@ -3,7 +3,7 @@
  * lies in its ranges. Each input is tried as it is, and with all checksums put right, which chance
  * would not find. */
 #include "base/wire.h"
-#include "diag/trace_form.h"
+#include "diag/live_trace.h"
 #include "plan/call.h"
 #include "target.h"
 
@@ -37,8 +37,26 @@ static void try(const uint8_t *file, size_t size)
     }
 }
 
+/* The input is the counters, a line, the first head and the events of a live trace. */
+static void try_live(const uint8_t *data, size_t size)
+{
+    static hki_live_data live;
+    static uint8_t file[sizeof live];
+    const size_t start = offsetof(hki_live_data, events), n = hki_min(size, 1 << 16);
+    memset(&live, 0, start);
+    memcpy(&live, data, hki_min(n, offsetof(hki_live_data, places[1])));
+    memcpy(live.heads, data, hki_min(n, HKI_TRACE_HEAD));
+    memcpy(live.events, data, n);
+    if (n % 2) live.ncomms %= 4;
+    if (!hki_live_data_check(&live, start + n)) return;
+    MUST(memchr(live.places->line, 0, sizeof live.places->line));
+    for (uint32_t comm = 0; comm < live.ncomms; comm++)
+        try(file, hki_live_data_extract(&live, comm, file));
+}
+
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
+    try_live(data, size);
     try(data, size);
     if (size < HKI_TRACE_HEAD) return 0;
     uint8_t *copy = malloc(size);

@@ -37,6 +37,7 @@ def all_commands() -> Iterator[Command]:
         yield Command(f"cli/doctor/{unit}", f"doctor TRACE:{size}", usual, 10)
     yield Command("cli/why/ranks", "why RECORDS:{}:100", 6, 10, "ank 1")
     yield Command("cli/why/calls", "why RECORDS:{}:100 --verbose --calls 1024", 6, 10, "ank 1")
+    yield Command("cli/report/ranks", "report RECORDS:{}:100 -o out.html", 6, 10, "ank 1")
     circulant = "sim all_reduce circulant --ranks {} --bytes 40M"
     for name, line, usual, needed in (
         ("sim/equal_parts", "sim all_reduce --ranks {} --bytes 40M", 2048, 10),

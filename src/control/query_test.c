@@ -18,11 +18,13 @@ static struct {
     hki_recorder recorder;
     uint8_t reply[2 * sizeof(hki_flight_record)];
     hki_noise noise;
+    uint64_t trace_request;
 } w;
 
 static int open_with(bool has_key)
 {
     char error[160];
+    w.trace_request = 0;
     w.epoll = hki_epoll();
     w.end = hki_control_plane.open(w.epoll, TOKEN, 0, true, error);
     w.job = hki_job_new((uint8_t[HKI_KEY]){7}, true);
@@ -58,6 +60,7 @@ static size_t ask(uint32_t channel, uint32_t calls, uint64_t token, const uint8_
     hki_hello_pack(&(hki_hello){.token = token,
                                 .channel = channel,
                                 .index = calls,
+                                .uid = w.trace_request,
                                 .key = key ? w.job->name : 0},
                    hello);
     if (key) hki_noise_dial(&w.noise, key, (uint8_t[HKI_KEY]){9}, hello, one);
@@ -156,12 +159,31 @@ static void a_rank_without_a_recorder_sends_nothing(void **state)
 
 #define TEST(name, setup) cmocka_unit_test_setup_teardown(name, setup, close_all)
 
+static void only_a_new_request_with_the_key_starts_a_trace(void **state)
+{
+    const uint64_t first = HKI_LIVE_REQUEST(UINT64_C(0), 500),
+                   second = HKI_LIVE_REQUEST(first, 100);
+    w.trace_request = first;
+    ask(HKI_QUERY_CHANNEL, 0, TOKEN, (uint8_t[HKI_KEY]){1});
+    assert_int_equal(hki_recorder_trace_request(&w.recorder), 0);
+    const uint64_t requests[] = {first, second, first}, expected[] = {first, second, second};
+    for (size_t i = 0; i < HKI_COUNT(requests); i++) {
+        w.trace_request = requests[i];
+        assert_int_equal(decrypt(ask(HKI_QUERY_CHANNEL, 0, TOKEN, w.job->query_key)), 1);
+        assert_int_equal(hki_recorder_trace_request(&w.recorder), expected[i]);
+    }
+    w.trace_request = HKI_LIVE_REQUEST(second, 100);
+    ask(HKI_QUERY_CHANNEL, 0, TOKEN, NULL);
+    assert_int_equal(hki_recorder_trace_request(&w.recorder), second);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         TEST(the_query_key_gets_an_encrypted_record, open_with_key),
         TEST(a_changed_reply_ends_before_the_change, open_with_key),
         TEST(other_keys_get_nothing, open_with_key),
+        TEST(only_a_new_request_with_the_key_starts_a_trace, open_with_key),
         TEST(the_query_key_opens_no_connection_of_the_job, open_with_key),
         TEST(without_libcrypto_the_token_is_needed, open_without_key),
         TEST(a_rank_without_a_recorder_sends_nothing, open_without_key),

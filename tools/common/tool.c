@@ -64,10 +64,8 @@ double tool_microseconds(struct argp_state *state, const char *option, const cha
 double tool_interval_us(struct argp_state *state, const char *option, const char *text,
                         int max_minutes)
 {
-    char *end;
-    const double seconds = strtod(text, &end);
-    const double us = *end ? tool_microseconds(state, option, text) : seconds * 1e6;
-    if (!(us >= 1e5 && us <= max_minutes * 60e6))
+    double us = 0;
+    if (!hki_parse_duration(text, 1e6, &us) || !(us >= 1e5 && us <= max_minutes * 60e6))
         argp_error(state, "%s %s: give a time from 100ms to %dmin, such as 2s", option, text,
                    max_minutes);
     return us;

@@ -22,7 +22,7 @@ typedef struct live_job {
 
 static bool is_local(const flight_rank *r)
 {
-    return r->path && r->record->same_machine && flight_rank_lives(r);
+    return r->record && r->path && r->record->same_machine && flight_rank_lives(r);
 }
 
 static void take_piece(const hk_flight_peer *peer, const void *reply, size_t len, void *arg)
@@ -36,24 +36,27 @@ static void take_piece(const hk_flight_peer *peer, const void *reply, size_t len
     r->bytes += len;
 }
 
-/* Without a communicator of the whole job, each local rank knows other peers. */
+/* Asks the remote ranks that have sent all earlier pieces. Without a communicator of the whole job,
+ * each local rank knows other peers. */
 static void ask(live_job *l, uint64_t timeout_us)
 {
-    for (size_t i = 0, next = 0; i < l->job->n; i++) {
-        while (next < l->job->n && !l->tokens[next])
+    const flight_job *job = l->job;
+    for (size_t i = 0; i < job->n; i++) {
+        const flight_rank *r = &job->ranks[i];
+        const bool has_more = l->ranks[i].bytes == (size_t)l->query.index * HKI_LIVE_PIECE_BYTES;
+        l->tokens[i] = has_more && r->state == HK_FLIGHT_RUNNING && !is_local(r) ? r->token : 0;
+    }
+    for (size_t i = 0, next = 0; i < job->n; i++) {
+        while (next < job->n && !l->tokens[next])
             next++;
-        if (next < l->job->n && is_local(&l->job->ranks[i]))
-            hki_query_peers(l->job->ranks[i].path, &l->query, timeout_us, take_piece, l);
+        if (next < job->n && is_local(&job->ranks[i]))
+            hki_query_peers(job->ranks[i].path, &l->query, timeout_us, take_piece, l);
     }
 }
 
 static void start(live_job *l)
 {
     const off_t offset = offsetof(hki_flight_record, context.log.trace_request);
-    for (size_t i = 0; i < l->job->n; i++) {
-        const flight_rank *r = &l->job->ranks[i];
-        if (r->record && r->state == HK_FLIGHT_RUNNING && !is_local(r)) l->tokens[i] = r->token;
-    }
     ask(l, START_TIMEOUT_US);
     for (const flight_rank *r = l->job->ranks; r < l->job->ranks + l->job->n; r++) {
         const int fd = is_local(r) ? open(r->path, O_WRONLY | O_CLOEXEC | O_NOFOLLOW) : -1;
@@ -82,14 +85,8 @@ static void fetch(live_job *l)
         r->data = tool_alloc(sizeof *r->data);
         if (is_local(&job->ranks[i])) r->bytes = read_local(&job->ranks[i], r->data);
     }
-    for (size_t at = 0; at < sizeof(hki_live_data); at += HKI_LIVE_PIECE_BYTES, l->query.index++) {
-        for (size_t i = 0; i < job->n; i++) {
-            const flight_rank *r = &job->ranks[i];
-            const bool is_remote = r->record && r->state == HK_FLIGHT_RUNNING && !is_local(r);
-            l->tokens[i] = is_remote && l->ranks[i].bytes == at ? r->token : 0;
-        }
+    for (; l->query.index <= sizeof(hki_live_data) / HKI_LIVE_PIECE_BYTES; l->query.index++)
         ask(l, PIECE_TIMEOUT_US);
-    }
 }
 
 live_rank *live_record(const flight_job *job, uint32_t ms)

@@ -14,7 +14,7 @@
 #define LEAST_QUERY_US 300000
 #define QUERIED_CALLS 64
 #define ENDED_JOB_NS 900000000000ULL /* for which the metrics show one */
-#define LINES_PER_JOB 7 /* beside its ranks */
+#define LINES_PER_JOB 7              /* beside its ranks */
 
 static struct {
     const char *job, *textfile;

@@ -240,7 +240,7 @@ void flight_job_complete(flight_job *job)
         if (f->context.log.events.id && (!latest || recoveries_of(f) > recoveries_of(latest)))
             latest = f;
     }
-    assert(job->header); /* a job begins with a record */
+    assert(job->header);                                  /* a job begins with a record */
     if (!latest) latest = (const hk_flight *)job->header; /* its first member */
     job->log = &latest->context.log;
     job->size = job->header->ranks > job->n ? job->header->ranks : (uint32_t)job->n;

@@ -11,7 +11,7 @@ typedef struct flight_selection {
     size_t nfolders;
 } flight_selection;
 
-void flight_selection_add(flight_selection *, struct argp_state *, char *argument);
+void flight_selection_add(flight_selection *, struct argp_state *, char *text);
 /* Says why none of the jobs was selected, and exits. */
 _Noreturn void flight_selection_fail(const flight_selection *, const flight_jobs *);
 
