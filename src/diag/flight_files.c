@@ -46,7 +46,7 @@ static bool finalize_file(const hki_flight_file *file, int exit_code)
     const bool keep = file->is_closed ? ((hk_flight_header *)file->at)->exited == HK_FLIGHT_CLOSED
                                       : file->finalize && file->finalize(file->at, exit_code);
     if (keep) return true;
-    if (file->finalize) hki_flight_keep_finished(file->path, file->at);
+    if (file->finalize) hki_flight_keep_finished(file->path, file->at, exit_code);
     hki_record_file_remove(file->path);
     if (file->on_removal) file->on_removal(file->path);
     return false;

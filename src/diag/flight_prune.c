@@ -190,14 +190,16 @@ static void count_finished(const hki_record_file *file, void *arg)
     snprintf(files->oldest, sizeof files->oldest, "%s", file->path);
 }
 
-/* One record stands for all ranks in the folder. A straggler's would lack the stalls. */
-void hki_flight_keep_finished(const char *record_path, const hki_flight_record *record)
+/* One record stands for all ranks in the folder. A straggler's would lack the stalls. A rank that
+ * fails after its last communicator, as when it saves the model, keeps its own. */
+void hki_flight_keep_finished(const char *record_path, hki_flight_record *record, int exit_code)
 {
     const hk_flight_log *log = &record->context.log;
     const int length = (int)(strrchr(record_path, '/') - record_path);
     char path[PATH_MAX];
     snprintf(path, sizeof path, "%.*s/hocket-%016" PRIx64 HKI_FLIGHT_FINISHED, length, record_path,
-             record->header.job);
+             exit_code ? record->header.token : record->header.job);
+    if (exit_code) record->header.end = -1 - exit_code;
     if (!log->events.most_ranks || !hki_flight_has_room(record_path, 1 << 20)) return;
     if (!hki_job_log_has(log, HK_FLIGHT_STALL) && !access(path, F_OK)) return;
     hki_record_file_touch(record_path);

@@ -13,7 +13,7 @@ bool hki_flight_prune(const char *folder);
 void hki_flight_prune_children(const char *record_path, const hk_flight_header *parent);
 /* Call it before a rank removes its record. It may rename it to that of a finished job, of which
  * only the latest stay. */
-void hki_flight_keep_finished(const char *record_path, const hki_flight_record *);
+void hki_flight_keep_finished(const char *record_path, hki_flight_record *, int exit_code);
 /* Returns whether a new file leaves room for the user's on the disk that has `path`. */
 bool hki_flight_has_room(const char *path, uint64_t bytes);
 

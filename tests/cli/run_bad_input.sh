@@ -8,6 +8,7 @@ trap '[ -z "${holder:-}" ] || kill "$holder" 2> /dev/null; finish' EXIT
 
 mask() {
     sed -E -e "s#$work#WORK#g; s#$bin/##g" \
+        -e 's/^\[[0-9]{4}(-[0-9]{2}){2} [0-9:]{8}\.[0-9]{3}\] /[TIME] /' \
         -e "s/$(hostname):[0-9]+:[0-9]+/HOST:PID:TID/g; s/host $(hostname)/host HOST/g" \
         -e 's/pid [0-9]+/pid PID/g; s/job-(bad-)?[0-9a-f]+/job-JOB/g' \
         -e 's/port [0-9]{4,5}/port PORT/g; s/[0-9]+\.[0-9] s\b/TIME s/g' \

@@ -379,7 +379,7 @@ def test_background_processes_end_with_a_good_job(ranks, savers, code, jobs):
         arguments = rank, ranks.folder, savers, code
         ranks.fork(lambda a=arguments: end_beside_background_processes(*a), ranks.environment())
     assert ranks.wait() == [code, code]
-    assert len(all_jobs(ranks, "--list")) == jobs
+    assert sum(found["state"] != "finished" for found in all_jobs(ranks, "--list")) == jobs
 
 
 @pytest.mark.slow

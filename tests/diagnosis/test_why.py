@@ -125,7 +125,9 @@ def test_a_healthy_job():
         assert "is no folder" in job.hocket("why", "no/such", code=2)
     with Job("none") as job:
         assert job.wait() == [0] * 4
-        assert not list(job.records().iterdir())
+        (finished,) = job.records().iterdir()
+        assert job.ask("why")["state"] == "finished"
+        finished.unlink()
         assert "no job of this user" in job.hocket("why", code=2)
 
 
@@ -255,4 +257,5 @@ def test_the_job_that_ended_last_is_pruned_last():
         start_script(job, "barrier", ranks=1)
         job.wait()
         assert len(list(job.records().glob("*.hkpeers"))) == 15
+        next(job.records().glob("*.hkdone")).unlink()
         expect(job, *FAILURES["die"])

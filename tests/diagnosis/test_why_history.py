@@ -367,6 +367,12 @@ def test_a_process_that_outlives_its_communicators(ending):
         assert answer.endswith("has the details of this earlier job.\n"), answer
         first.signal(signal.Signals[ending])
         first.wait()
-        assert verdict(job)["program"].endswith("old.py")
-        files = {file.stat().st_ino for file in job.folder.glob("host0/*")}  # a copy is a link
+        last, old = json.loads(ask(job, "why", "--json"))["jobs"]
+        assert old["program"].endswith("old.py")
+        if ending == "SIGKILL":
+            assert last["state"] == "finished"
+        else:
+            assert last["state"] == "failed" and "code 3 after its last call" in last["summary"]
+        # A copy is a link.
+        files = {file.stat().st_ino for file in job.folder.glob("host0/*.hkflight")}
         assert ending == "SIGKILL" or len(files) == 2

@@ -222,7 +222,8 @@ def test_a_wait_that_ends_leaves_no_copy(hosts, end):
         start(job, "while not os.path.exists(__file__ + '_'): time.sleep(0.01)", hosts, end)
         wait_until(lambda: list(job.folder.glob("host0/*copy*")))
         (job.folder / "job.py_").touch()
-        assert job.wait() == [0] * 3 and not list(job.folder.glob("host?/*"))
+        assert job.wait() == [0] * 3
+        assert [file.suffix for file in job.folder.glob("host?/*")] == [".hkdone"] * hosts
 
 
 @pytest.mark.full(after=1)

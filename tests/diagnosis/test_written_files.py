@@ -135,7 +135,7 @@ def test_pruning_keeps_the_newest_failed_job_whole(tmp_path: Path, failure: str)
     newer = inflate(tmp_path, older, 40 * MIB)
     assert len(older) == len(newer) == 4
     shell(tmp_path, "job 1 barrier; job 3 barrier; job 1 barrier")
-    assert set(tmp_path.glob("records/*")) == newer
+    assert set(tmp_path.glob("records/*.hkflight")) == newer
 
 
 def test_pruning_removes_whole_jobs(tmp_path: Path) -> None:
@@ -144,7 +144,7 @@ def test_pruning_removes_whole_jobs(tmp_path: Path) -> None:
         shell(tmp_path, FAILURES["after calls"])
         jobs.append(inflate(tmp_path, set().union(*jobs), 10 * MIB))
     shell(tmp_path, "job 1 barrier")
-    assert set(tmp_path.glob("records/*")) == jobs[1] | jobs[2]
+    assert set(tmp_path.glob("records/*.hkflight")) == jobs[1] | jobs[2]
 
 
 def test_pruning_spares_the_dead_ranks_of_a_running_job(tmp_path: Path) -> None:
@@ -159,4 +159,4 @@ def test_pruning_spares_the_dead_ranks_of_a_running_job(tmp_path: Path) -> None:
         kill ${pids[0]}; wait
     """
     shell(tmp_path, script)
-    assert len(list(tmp_path.glob("records/*"))) >= 3
+    assert len(list(tmp_path.glob("records/*.hkflight"))) >= 3

@@ -104,10 +104,15 @@ static const fallible_call fallible[] = {
     CALL(utimensat, EROFS),
     CALL(write, EINTR, EIO, EPIPE),
 #ifdef SYS_epoll_wait /* x86-64 has it */
+    CALL(access, EACCES),
     CALL(epoll_wait, EINTR),
     CALL(poll, EINTR, ENOMEM),
     CALL(readlink, EACCES),
+    CALL(rename, EROFS),
     CALL(unlink, EROFS),
+#else
+    CALL(faccessat, EACCES),
+    CALL(renameat, EROFS),
 #endif
 };
 

@@ -527,7 +527,10 @@ static double combine(double a, double b) { return 1 / fmax(1 / a + 1 / b - 1, 0
 static double total_speedup(trace_checker *c, trace_change change, double local)
 {
     const double replayed = c->stragglers ? gain_of(c, change).speedup : 1;
-    return change.micro_batches ? fmax(replayed, local) : combine(replayed, local);
+    const bool has_slow_input = has_verdict(c->list, "straggler", CHECKLIST_PROBLEM) &&
+                                has_verdict(c->list, "input", CHECKLIST_PROBLEM); /* one cause */
+    return change.micro_batches || has_slow_input ? fmax(replayed, local)
+                                                  : combine(replayed, local);
 }
 
 /* Speedups do not multiply, because the remedies shorten the same transfers. */

@@ -127,6 +127,7 @@ static void write_data(const trace_job *job, const trace_analysis *a, const trac
             a->communicators, job->nclocks, job->doubt_ns, a->end_ns, options->link, group,
             a->straggler == TRACE_NO_PEER ? -1 : (int64_t)a->straggler, a->missing_files,
             job->partial, job->dropped);
+    fprintf(to, "\"live\":%d,", job->is_live);
     write_ranks(job, a, to);
     write_matrix(a, group, to);
     write_sizes(job, to);

@@ -192,7 +192,9 @@ void cause_find(cause *c, flight_job *job)
 {
     if (job->is_finished) {
         *c = new_cause(job);
-        c->finding = FOUND_FINISHED;
+        c->number = flight_end_code(job->header->end);
+        cause_blame(c, c->number ? FOUND_LATE_EXIT_CODE : FOUND_FINISHED,
+                    c->number ? flight_job_find(job, job->header->token) : NULL);
         return cause_describe(c);
     }
     cause_add_missing_ranks(job);

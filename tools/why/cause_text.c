@@ -26,7 +26,9 @@ static const struct {
     const char *sentence, *advice;
 } findings[] = {
     [FOUND_NOTHING] = {CAUSE_NONE, "No rank is blocked.", if_slow},
-    [FOUND_FINISHED] = {CAUSE_NONE, "The ranks on this host have finished without an error.", NULL},
+    [FOUND_FINISHED] = {CAUSE_NONE, "The ranks on this host have finished their calls.", NULL},
+    [FOUND_LATE_EXIT_CODE] = {CAUSE_DIED, "$who exited with code $number after its last call.",
+                              "See its output."},
     [FOUND_IDLE] = {CAUSE_NONE, "No rank is blocked, and the last call was $text$time ago.",
                     "The ranks compute, or wait outside hocket, such as for a file system."},
     [FOUND_SLOW_CALL] =
@@ -511,7 +513,7 @@ void cause_describe(cause *c)
     if (c->finding != FOUND_NETWORK) advise(c, subject(c));
     if (c->network.fault) say_network(c);
     if (c->no_quorum) say_quorum(c, c->no_quorum);
-    if (c->finding != FOUND_FINISHED) note_gaps(c);
+    if (!c->job->is_finished) note_gaps(c);
 }
 
 void cause_add_earlier(cause *c, const cause *hang)

@@ -487,14 +487,24 @@ static void scan(job_loader *loader, char *const *folders, size_t nfolders, cons
     }
 }
 
-/* Other records of the job count instead, unless it has gone on without their ranks. */
+static bool has_peer(const flight_job *job, const hk_flight *f)
+{
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        if (r->record && are_peers(r->record, f)) return true;
+    return false;
+}
+
+/* Other records of the job count instead, unless it has gone on without their ranks, or they hide
+ * this rank's exit code. */
 static void add_finished(flight_jobs *jobs, flight_rank done)
 {
     flight_job *job = jobs->at;
-    while (job < jobs->at + jobs->n && !are_peers((const hk_flight *)job->header, done.record))
+    while (job < jobs->at + jobs->n && !has_peer(job, done.record))
         job++;
+    const bool has_code = job->is_finished && done.record->header.end;
     for (const flight_rank *r = job->ranks; r && r < job->ranks + job->n; r++)
-        if (r->record && !has_excluded(&done, r)) return free_rank(&done);
+        if (r->record && !has_excluded(&done, r) && (!has_code || has_excluded(r, &done)))
+            return free_rank(&done);
     jobs->n += job == jobs->at + jobs->n;
     flight_job_free(job);
     *job = (flight_job){

@@ -31,7 +31,7 @@ typedef struct flight_job {
     bool running;
     bool has_processes;   /* it is running, or some rank has outlived its communicators */
     bool is_helper;       /* each rank is the child of another job's rank, as under async_save */
-    bool is_finished;     /* its ranks here have ended well, and one record stands for them */
+    bool is_finished;     /* its ranks here have finished their calls; one record stands for all */
     bool lacks_libcrypto; /* in this process, so other hosts could not be asked */
 } flight_job;
 

@@ -88,7 +88,8 @@ function showSteps() {
     const lines = Object.values(PARTS).map((name, i) => `${name}: ${duration(step.part_ns[i])}`);
     parts.onpointermove = event => showTooltip(event, lines);
     parts.onpointerleave = event => showTooltip(event, null);
-    return [duration(step.ns), parts, duration(step.fault_ns), duration(step.gc_ns)];
+    const collections = data.live ? 'not measured' : duration(step.gc_ns);
+    return [duration(step.ns), parts, duration(step.fault_ns), collections];
   });
 }
 
