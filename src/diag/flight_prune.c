@@ -44,6 +44,10 @@ bool hki_flight_has_room(const char *path, uint64_t bytes)
 static void measure(const hki_record_file *file, void *arg)
 {
     kept_files *files = arg;
+    if (file->own && file->bytes && strstr(strrchr(file->path, '/'), HKI_LIVE_TRACE)) {
+        if (!hki_record_file_in_use(file->path)) hki_record_file_remove(file->path);
+        return;
+    }
     files->bytes += file->own ? file->bytes : 0;
     files->any_expired |= file->own && file->modified_unix_ns <= files->expiry_unix_ns;
 }
@@ -166,7 +170,6 @@ bool hki_flight_prune(const char *folder)
     if (files.bytes <= hki_min(KEPT_BYTES, max_bytes) && !files.any_expired) return true;
     hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_RECORD, collect, &files);
     hki_record_file_list(folder, "hocket-*" HKI_FLIGHT_PEERS, collect, &files);
-    hki_record_file_list(folder, "hocket-*" HKI_LIVE_TRACE, collect, &files);
     if (files.n && !files.no_memory) {
         qsort(files.at, files.n, sizeof *files.at, newest_first);
         join_jobs(&files);

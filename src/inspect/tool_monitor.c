@@ -226,8 +226,15 @@ void hki_monitor_sample(int thread, bool is_worker, const char *activity, const 
     char *last_activity = last_activities[is_worker];
     const bool is_repeated = strcmp(last_activity, sample.activity) == 0;
     memcpy(last_activity, sample.activity, sizeof sample.activity);
+    static _Thread_local unsigned long last_bytes;
+    unsigned long read = 0, written = 0;
+    if (is_worker)
+        hki_file_scan(HKI_PATH("/proc/self/task/%d/io", thread), "rchar: %lu wchar: %lu", &read,
+                      &written);
     hki_engine *e = hki_monitor_lock();
     if (!e) return;
+    if (is_worker && read + written != last_bytes) e->recorder.record->context.log.io_ns = now_ns;
+    if (is_worker) last_bytes = read + written;
     hki_history_add_sample(e->recorder.record, &sample, sampled[!is_worker].id, is_repeated);
     hki_monitor_unlock(e);
 }

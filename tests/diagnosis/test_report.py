@@ -97,6 +97,18 @@ def test_all_hosts_send_long_traces_and_no_secret():
     assert len(tokens) == 4 and not any(word in page for word in (secret, name, *tokens))
 
 
+def test_a_death_during_the_trace_leads_the_page():
+    with Job("straggler", victim=1, ranks=2) as ranks:
+        ranks.await_output()
+        command = [HOCKET, "report", "--duration", 2, "-o", os.devnull]
+        asker = ranks.start(command, ranks.environment())
+        job.wait_until(lambda: len(list(ranks.records().glob("*.hklive"))) == 2)
+        ranks.processes[1].signal(signal.SIGKILL)
+        assert asker.wait() == 0 and re.search(r"(?m)^Rank 1 .* died", asker.output)
+        ranks.start([HOCKET, "run", "-n", 1, "--", SCRIPTED_RANK], ranks.environment()).wait()
+        assert not list(ranks.records().glob("*.hklive"))
+
+
 def test_a_hung_job_and_then_an_ended_one():
     with Job("late") as ranks:
         ranks.await_cause("late", [2])

@@ -111,7 +111,6 @@ static const fallible_call fallible[] = {
     CALL(rename, EROFS),
     CALL(unlink, EROFS),
 #else
-    CALL(faccessat, EACCES),
     CALL(renameat, EROFS),
 #endif
 };

@@ -5,6 +5,7 @@ import json
 import os
 import re
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -63,3 +64,25 @@ def reported(rank, ranks, place, name):
 @both_names
 def test_live_trace(tmp_path, name):
     run(2, tmp_path, reported, name)
+
+
+def late(rank, ranks, place):
+    start(rank, ranks, place, "hocket")
+    idle = [sys.executable, "-S", "-c", "import time; time.sleep(8)"]
+    slow = torch.utils.data.DataLoader([0.5] * 16, None, collate_fn=time.sleep, num_workers=1)
+    pauses = [lambda: time.sleep(8), lambda: subprocess.run(idle), lambda: list(slow)]
+    for pause, expected in zip(pauses, ["stalled", "running", "running"]):
+        if rank:
+            pause()
+        else:
+            work, command = dist.barrier(async_op=True), [hocket_command(), "top", "--json"]
+            time.sleep(4.5)
+            (job,) = json.loads(subprocess.check_output([*command, str(os.getpid())]))["jobs"]
+            assert (job["state"], job["cause"]) == (expected, "late")
+        dist.barrier() if rank else work.wait()
+    stop()
+
+
+@pytest.mark.full
+def test_a_late_rank_that_is_at_work_does_not_stall_the_job(tmp_path):
+    run(2, tmp_path, late)

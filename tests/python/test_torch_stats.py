@@ -88,6 +88,8 @@ def test_after_a_recovery(tmp_path, backend):
 
 def foreign(rank, ranks, place):
     start(rank, ranks, place)
+    with pytest.raises(hocket.Invalid, match=f"rank {rank}: stats: it is not in `group`"):
+        hocket.torch.stats(dist.GroupMember.NON_GROUP_MEMBER)
     with pytest.raises(hocket.Invalid, match="rank 0: stats: .*`group` is gloo.*backend='hocket'"):
         hocket.torch.stats(dist.new_group(backend="gloo"))
     stop()

@@ -46,21 +46,23 @@ static const char doc[] =
     "Writes one page to send to a colleague: the verdict of `hocket why`, the job's history, "
     "versions, settings and sites. It traces a running job on all its hosts, without a restart, "
     "and adds the timeline and the advice of `hocket doctor`."
-    "\vRun it as the job's user on one of its hosts. It selects the newest running job, or else "
+    "\vRun it as the job's user on one of its hosts. It selects the largest running job, or else "
     "the one that ended last. JOB and DIR are as for `hocket why`. docs/guides/monitoring.md has "
     "more.\n\n"
     "Example:\n"
     "  hocket report --duration 30s -o slow.html";
 
-/* The jobs stay loaded. */
+/* Returns NULL if there is none. */
 static flight_job *find_job(flight_jobs *jobs, const char *word)
 {
     flight_jobs_load(jobs, given.selection.folders, given.selection.nfolders, true);
     flight_job *found = NULL;
     for (flight_job *job = jobs->at; job < jobs->at + jobs->n; job++) {
         if (word && !flight_job_matches(job, word)) continue;
-        if (!found || (!found->has_processes && !job->is_helper &&
-                       job->updated_unix_ns > found->updated_unix_ns))
+        /* A process that is about to join is a job of one rank. */
+        if (!found || (!job->is_helper &&
+                       (found->has_processes ? job->running && job->size > found->size
+                                             : job->updated_unix_ns > found->updated_unix_ns)))
             found = job;
     }
     if (found) flight_job_query(found, HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
@@ -108,7 +110,10 @@ static void record_trace(const flight_job *job, trace_job *trace, trace_analysis
         for (uint32_t k = 0; live[i].data && k < live[i].data->ncomms; k++)
             trace_add_live(trace, bytes, hki_live_data_extract(live[i].data, k, bytes), (uint32_t)i,
                            job->ranks[i].rank);
-    if (trace->nfiles) {
+    if (!trace->nfiles) {
+        cause_say(line, "No rank has returned a trace. The job hangs or has ended, another report "
+                        "has begun, or there is no room beside the flight records.");
+    } else {
         trace_join(trace, &(trace_options){.folder = job->name, .job = 1});
         trace_analyze(trace, a);
         if (a->straggler != TRACE_NO_PEER)
@@ -173,7 +178,8 @@ static int write_page(const cause *c, const trace_job *trace, const trace_analys
     char path[64], headline[CAUSE_TEXT + 1];
     snprintf(path, sizeof path, "hocket-%s.html", c->job->name);
     const bool has_trace = trace->nuses || (trace->nfiles && a->total.in_flight_ns);
-    const bool leads = has_trace && (job_state_of(c) == JOB_RUNNING || *line);
+    const bool leads = has_trace && (job_state_of(c) == JOB_RUNNING ||
+                                     (*line && !c->failure && c->kind == CAUSE_LATE));
     snprintf(headline, sizeof headline, "%s%s", leads ? a->finding : c->sentence, leads ? "." : "");
     char *text = describe(c, line, leads);
     const trace_options page = {.folder = c->job->name,

@@ -17,9 +17,11 @@ static const char *const kind_names[] = {"",         "start", "stall", "failure"
 static bool is_working(const cause *c)
 {
     for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {
+        if (!r->record || !c->is_culprit[r - c->job->ranks]) continue;
         const char *activity = lines_place(c->job, r).activity;
-        if (c->is_culprit[r - c->job->ranks] &&
-            (flight_rank_rates(r).cpus >= WORKING_CPUS || strstr(activity, "ing a file")))
+        if (flight_rank_rates(r).cpus >= WORKING_CPUS || strstr(activity, "ing a file") ||
+            strstr(activity, "child process") ||
+            r->record->now_ns < r->record->context.log.io_ns + WORKING_IO_NS)
             return true;
     }
     return false;

@@ -13,6 +13,7 @@
 #define LOSSY_WAIT_NS 5000000000ULL /* that a slow or lossy link may delay a small message */
 #define STRAGGLER_SHARE 0.2         /* of the time, by which each other rank is blocked longer */
 #define WORKING_CPUS 0.1            /* a late rank that uses so many is not stuck */
+#define WORKING_IO_NS 3000000000ULL /* nor is one that has read or written within this time */
 
 /* ---- Patterns of calls */
 #define RECENT_CALLS 32  /* in which a rank may have deviated before it blocked */

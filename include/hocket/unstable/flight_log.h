@@ -37,6 +37,7 @@ typedef struct hk_flight_log {
     hk_flight_events events;
     char site[64], sites[240]; /* of this rank; of the job, as a list. Empty without sites */
     char versions[128], settings[640];
+    uint64_t io_ns; /* when a Python rank that made no calls was last seen to read or write */
     /* Live traces (diag/live_trace.h). The job's user writes the request. */
     uint64_t trace_request;
 } hk_flight_log;

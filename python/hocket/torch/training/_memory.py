@@ -24,6 +24,8 @@ from ..backend._shared_storage import _register, allocate
 def of(group: Any, what: str) -> Any:
     """hocket's group behind a torch.distributed one, None meaning the default."""
     group = group if group is not None else dist.distributed_c10d._get_default_group()
+    if group == dist.GroupMember.NON_GROUP_MEMBER:
+        raise Invalid(f"rank {dist.get_rank()}: {what}: it is not in `group`: call it on members")
     ours = backend_of(group)
     if ours is None:
         cause = f"the backend of `group` is {dist.get_backend(group)}, not hocket"
