@@ -105,7 +105,9 @@ def test_a_death_during_the_trace_leads_the_page():
         job.wait_until(lambda: len(list(ranks.records().glob("*.hklive"))) == 2)
         ranks.processes[1].signal(signal.SIGKILL)
         assert asker.wait() == 0 and re.search(r"(?m)^Rank 1 .* died", asker.output)
-        ranks.start([HOCKET, "run", "-n", 1, "--", SCRIPTED_RANK], ranks.environment()).wait()
+        ranks.wait()
+        command = [HOCKET, "run", "-n", 1, "--", SCRIPTED_RANK, "barrier"]
+        assert ranks.start(command, ranks.environment()).wait() == 0
         assert not list(ranks.records().glob("*.hklive"))
 
 
@@ -187,3 +189,9 @@ def test_textfile():
         ranks.processes[1].signal(signal.SIGKILL)
         job.wait_until(lambda: 'state="failed"} 1' in file.read_text())
         assert "cannot write" in ranks.hocket("top", "--textfile", "/none/x.prom", code=2)
+
+
+def test_a_job_that_leaves_its_bootstrap_is_one_job():
+    for _ in range(20):
+        with Job("late") as ranks:
+            job.wait_until(lambda r=ranks: r.ask("why"), lambda a: a and a["history"], interval_s=0)

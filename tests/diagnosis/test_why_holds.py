@@ -43,8 +43,7 @@ def start(job: Job, hold: str, *first: str) -> None:
 @pytest.mark.parametrize("hold", HOLDS)
 def test_why(hold: str) -> None:
     with Job(ranks=2) as job:
-        start(job, hold, "print ready")
-        job.await_output()  # during the bootstrap, the ranks may be listed as two jobs
+        start(job, hold)
         wait_until(
             lambda: job.ask("why"), lambda a: a and a["cause"] == "wait_cycle", interval_s=0.1
         )

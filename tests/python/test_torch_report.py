@@ -2,6 +2,7 @@
 """A live trace of a PyTorch job finds its steps and the straggler's line, and changes no result."""
 
 import json
+import multiprocessing
 import os
 import re
 import subprocess
@@ -68,6 +69,7 @@ def test_live_trace(tmp_path, name):
 
 def late(rank, ranks, place):
     start(rank, ranks, place, "hocket")
+    multiprocessing.current_process().daemon = False  # it starts a DataLoader's worker
     idle = [sys.executable, "-S", "-c", "import time; time.sleep(8)"]
     slow = torch.utils.data.DataLoader([0.5] * 16, None, collate_fn=time.sleep, num_workers=1)
     pauses = [lambda: time.sleep(8), lambda: subprocess.run(idle), lambda: list(slow)]

@@ -290,11 +290,12 @@ static void take_file(const char *path, hk_flight *record, const char *error, vo
     const bool has_facts = h->startup_key || h->missing_rank != HK_STATUS_NO_RANK ||
                            *record->history.bootstrap.error;
     if (!h->startup_key && !record->ncomms) h->startup_key = h->job;
-    /* A peer's record may have been read just before it left the bootstrap. */
-    if (!h->startup_key && record->state == HK_FLIGHT_RUNNING &&
-        flight_unix_ns(record, record->now_ns) <
-            record->context.log.events.at->unix_ns + CAUSE_HANG_NS)
-        h->startup_key = record->context.log.bootstrap_key;
+    /* A peer's record may have been read just before it got its communicator. */
+    const hk_flight_log *log = &record->context.log;
+    const bool is_new = h->bootstrap_ns || flight_unix_ns(record, record->now_ns) <
+                                               log->events.at->unix_ns + CAUSE_HANG_NS;
+    if (!h->startup_key && record->state == HK_FLIGHT_RUNNING && is_new)
+        h->startup_key = log->bootstrap_key;
     if (is_past_bootstrap) h->job = h->token;
     if (!h->ranks || (is_past_bootstrap && !has_facts))
         hki_free(record);

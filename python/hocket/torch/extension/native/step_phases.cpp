@@ -32,14 +32,15 @@ constexpr std::array<std::pair<std::string_view, Phase>, 9> range_phases{{
 
 class StepPhases {
   public:
-    bool counts_steps = false; // otherwise the optimizer's hooks do
+    // It then counts the steps itself, and sees no operators, since that slows each one.
+    bool is_live = false;
 
     void begin(const at::RecordFunction &range)
     {
         if (range_) return;
         const std::string_view name = range.name();
         const auto starts = [&](std::string_view prefix) { return !name.rfind(prefix, 0); };
-        if (starts("autograd::engine::")) {
+        if (starts("autograd::engine::") || range.scope() == at::RecordScope::BACKWARD_FUNCTION) {
             enter_backward();
         } else if (starts("Optimizer.step")) {
             if (!optimizer_) optimizer_ = range.handle();
@@ -47,6 +48,7 @@ class StepPhases {
         } else if (starts("DistributedDataParallel.forward") || starts("FSDP::root_pre_forward")) {
             has_wrapper_ = true;
             if (c10::GradMode::is_enabled()) base_ = compute_phase;
+            if (base_ == input_phase) base_ = other_phase; // evaluation
         } else if (base_ != compute_phase) {
             // Any other forward pass shows itself by creating a node of the autograd graph.
             if (!has_wrapper_ && at::sequence_number::peek() != nodes_)
@@ -67,9 +69,9 @@ class StepPhases {
     {
         if (range.handle() == optimizer_) {
             optimizer_ = range_ = 0;
-            set_base(input_phase);
+            set_base(is_live && !has_wrapper_ ? other_phase : input_phase);
             // Of several optimizers, the first after a backward pass ends the step.
-            if (counts_steps && std::exchange(counted_pass_, backward_pass_) != backward_pass_)
+            if (is_live && std::exchange(counted_pass_, backward_pass_) != backward_pass_)
                 hk_tool_trace_counter("step", ++steps_);
         } else if (range.handle() == range_) {
             range_ = 0;
@@ -132,12 +134,12 @@ void follow_live_trace(const at::RecordFunction &range)
         return;
     seen = live_traces;
     step_phases = &(phases = {});
-    phases.counts_steps = true;
+    phases.is_live = true;
     hk_tool_trace_phase(nullptr);
     hk_tool_trace_counter("threads", at::get_num_threads());
 }
 
-at::CallbackHandle add_callback()
+at::CallbackHandle add_callback(const std::unordered_set<at::RecordScope> &scopes)
 {
     const auto begin = [](const at::RecordFunction &range) -> std::unique_ptr<at::ObserverContext> {
         follow_live_trace(range);
@@ -147,7 +149,7 @@ at::CallbackHandle add_callback()
     const auto end = [](const at::RecordFunction &range, at::ObserverContext *) {
         if (step_phases) step_phases->end(range);
     };
-    return at::addGlobalCallback(at::RecordFunctionCallback(begin, end).needsIds(true));
+    return at::addGlobalCallback(at::RecordFunctionCallback(begin, end).needsIds(true).scopes(scopes));
 }
 
 } // namespace
@@ -158,7 +160,8 @@ void trace_step_phases_live(int on)
     if (callback) at::removeCallback(std::exchange(callback, 0));
     live_traces++;
     seeks_thread = on && !is_traced_for_good;
-    if (seeks_thread) callback = add_callback();
+    if (seeks_thread)
+        callback = add_callback({at::RecordScope::USER_SCOPE, at::RecordScope::BACKWARD_FUNCTION});
 }
 
 void trace_step_phases()
@@ -168,7 +171,7 @@ void trace_step_phases()
     trace_step_phases_live(0);
     step_phases = &phases;
     hk_tool_trace_phase(input_phase.data());
-    add_callback();
+    add_callback({}); // all
 }
 
 } // namespace hocket
