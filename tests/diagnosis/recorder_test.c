@@ -110,6 +110,39 @@ static void the_last_1024_calls_are_kept_until_a_clean_end(void **state)
     assert_int_equal(count_files("*"), 0);
 }
 
+/* Traces of 1 ms begin and end inside spans, operations and the lives of communicators. */
+static void traced_now_and_then(member *m)
+{
+    hk_flight_log *log = &m->comm->engine->recorder.record->context.log;
+    uint64_t request = 0;
+    for (int32_t i = 0; i < 400; i++) {
+        int32_t x[4096] = {i};
+        hk_request *pending;
+        hk_comm *copy = NULL;
+        hk_stats_t stats = {.size = sizeof stats};
+        OK(m, hk_span_begin(m->comm, "step"));
+        if (i % 37 == 0) OK(m, hk_comm_dup(m->comm, &copy));
+        OK(m, hk_all_reduce(x, x, i % 2 ? 1 : 4096, HK_I32, HK_SUM, m->comm, NULL, &pending));
+        if (i % 23 == m->rank)
+            HKI_STATUS_SET(log, trace_request, request = HKI_LIVE_REQUEST(request, 1));
+        if (copy) OK(m, hk_barrier(copy, NULL, NULL));
+        OK(m, hk_wait(&pending));
+        if (copy) OK(m, hk_comm_destroy(copy));
+        OK(m, hk_span_end(m->comm));
+        OK(m, hk_stats(m->comm, &stats));
+        CHECK(m, x[0] == 2 * i && !stats.calls);
+    }
+    CHECK(m, count_files("*.hklive") > 0);
+    pthread_barrier_wait(m->barrier);
+}
+
+static void live_traces_change_no_result(void **state)
+{
+    with_transport(2, "auto", traced_now_and_then);
+    with_transport(2, "tcp", traced_now_and_then);
+    assert_int_equal(count_files("*"), 0);
+}
+
 static void different_counts(member *m)
 {
     float x[2] = {0};
@@ -300,6 +333,7 @@ int main(void)
         TEST(the_record_survives_sigkill),
         TEST(the_last_1024_calls_are_kept_until_a_clean_end),
         TEST(a_failure_is_kept),
+        TEST(live_traces_change_no_result),
         TEST(one_sample_does_not_change_the_activity),
         TEST(aborting_an_idle_communicator_is_a_clean_end),
         TEST(old_records_are_bounded),
