@@ -11,8 +11,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* Hashes binary data as it is, and text without the white space that docs/internals/protocol.md
- * names. */
+/* Hashes binary data as it is, and text without the white space that secure/secret.h names. */
 static void expected_hash(const uint8_t *data, size_t size, uint8_t *hash)
 {
     uint8_t reduced[HKI_SECRET_MOST + 1], *end = reduced + sizeof reduced, *at = end;

@@ -3,8 +3,9 @@
  * Lets the bootstrap root connect to a rank that cannot connect to it.
  *
  * The rank listens, and its address reaches the root by the channel that has carried the id. If the
- * rank has not joined shortly afterwards, the root dials it and sends the address's job number.
- * Then both act as if the rank had dialed, so the authentication is the usual one.
+ * rank has not joined 250 ms later, the root dials it and sends the address's job number (8 bytes).
+ * Then both act as if the rank had dialed, so the authentication is the usual one. The rank
+ * closes any connection that begins with other bytes.
  *
  * `job` is that of the bootstrap's id. Any thread may call these functions, and none waits. */
 #ifndef HKI_CONNECT_BACK_H

@@ -4,7 +4,17 @@
  * environment, only memory.
  *
  * Every rank gets the same tables, with one row for each rank, and draws the same conclusions from
- * them, errors included. docs/internals/protocol.md is the standard for the bytes. */
+ * them, errors included. docs/internals/protocol.md gives an overview.
+ *
+ * Each frame has this header, by offset and size of each field:
+ *
+ *   0    4  Magic "HBOT"
+ *   4    2  Bootstrap version
+ *   6    2  Kind. To the root: 1 join, 4 prove. From it: 2 table, 3 refusal, 5 plain
+ *   8    8  Job hash; 0 in a refusal, which anyone may read
+ *  16    4  Sender's rank, number of ranks, body length, round
+ *
+ * The communicator's `uid` hashes rank 0's nonce and the number of ranks. */
 #ifndef HKI_HANDSHAKE_H
 #define HKI_HANDSHAKE_H
 

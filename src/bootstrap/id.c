@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Ids are rendezvous addresses that users pass on. The process that creates an id keeps its
- * listening sockets until its communicator is created. */
+ * listening sockets until its communicator is created.
+ *
+ * An `hk_id` holds magic "iD04" (4), port (2), the numbers of IPv4 and IPv6 addresses (1 each)
+ * and the job (8). IPv4 addresses run upward from offset 16, IPv6 addresses downward from the
+ * first at 80, and 32 random bytes are at 96. A single-host id has no port or addresses. Its
+ * socket is `hocket-id-` plus the job in 16 hex digits. Its creator has exited if connections
+ * are refused for 1 s, or closed without an answer for 10 s. */
 #include "bootstrap/connect_back.h"
 #include "bootstrap/launchers/launch.h"
 #include "bootstrap/rendezvous.h"

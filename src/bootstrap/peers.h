@@ -8,7 +8,20 @@
  *      that host use that transport too, and the ports may take another round.
  * A rank that fails says so in round 3, and then all ranks fail together.
  *
- * These functions wait. They take the engine's lock where they need it, so it is not held. */
+ * These functions wait. They take the engine's lock where they need it, so it is not held.
+ *
+ * With the optional ones, the rounds and the bytes of their bodies are:
+ * - Hello (680): addresses and settings.
+ * - Machine (8), only if ranks with equal machine keys differ in host name or addresses: the key
+ *   that replaces the rank's own. It is new if the rank cannot reach the doorbell of the first
+ *   rank with that key.
+ * - Ciphers (1), only if ranks that met without a port need a network: as in the hello.
+ * - Outcome (128): whether the rank mapped all local segments, and its data port if the hellos
+ *   show that the job needs one. If only a failed mapping shows that, the round is repeated.
+ * - RDMA, offer (768), then outcome (128): its networks; whether it opened the selected port.
+ * - Ready (40): hki_link_report, in comm/latency.h.
+ * - Site (161), only if all ranks name one, or all have an address in Slurm's topology that can
+ *   matter: that text (160), and the number of switches in it (1). */
 #ifndef HKI_PEERS_H
 #define HKI_PEERS_H
 

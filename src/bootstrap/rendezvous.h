@@ -7,9 +7,14 @@
  * Strangers can do no harm. Over a local socket only this user is heard. Over TCP a connection must
  * prove within 5 s that it knows the secret of the job, if there is one (bootstrap/stream.h). No
  * allocation has a size that a peer sent, and at most ranks + 64 connections wait to join.
- * docs/internals/protocol.md is the standard for the bytes.
+ * handshake.h has the format of a frame, and peers.h the rounds.
  *
- * Most of these functions wait for others, so no lock is held. Addresses are copied. */
+ * Most of these functions wait for others, so no lock is held. Addresses are copied.
+ *
+ * The root evicts the oldest pending connections, unauthenticated ones first, and drops any with
+ * bad magic or no join within 5 s. A wrong version or job, or an invalid or duplicate rank, gets
+ * a refusal with 256 bytes of text. A different number of ranks fails the whole bootstrap,
+ * unless it came from an unauthenticated TCP peer. */
 #ifndef HKI_RENDEZVOUS_H
 #define HKI_RENDEZVOUS_H
 

@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Listens at a rendezvous address, or connects to it. */
+ * Listens at a rendezvous address, or connects to it.
+ *
+ * The bootstrap root listens on an abstract Unix socket, a TCP port, or both. Other ranks try
+ * the Unix socket, then each IP address, and stay connected until all are ready. An address
+ * whose handshake takes 2 s yields to the next, and that limit doubles in each pass.
+ *
+ * The root binds the first of eight socket names, suffixed `-0` to `-7`, that no other user
+ * holds. Both sides check `SO_PEERCRED` and silently disconnect other users. The overflow UID is
+ * accepted only if the user namespace maps all UIDs. */
 #include "bootstrap/rendezvous.h"
 
 #include "bootstrap/connect_back.h"

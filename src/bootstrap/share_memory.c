@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The processes of a host exchange the descriptors of their segments by a local socket. The lowest
- * rank passes them on. In a process with several ranks, the first one does this for all. */
+ * rank passes them on. In a process with several ranks, the first one does this for all.
+ *
+ * The lowest listens on `hocket-fd-` plus its segment token in 16 hex digits, and checks the
+ * UID. Each other rank sends its rank (4) and descriptor (`SCM_RIGHTS`). Until EOF it receives
+ * batches of 64 ranks, padded with 0xffffffff, and their descriptors. */
 #include "bootstrap/peers.h"
 
 #include "diag/log.h"

@@ -4,8 +4,23 @@
  * end, frames travel as they are. Over TCP both ends first prove that they know the key of the
  * meeting (secure/noise.h), and seal everything that they send after it.
  *
- * Proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md is the standard
- * for the bytes. */
+ * Proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md has the
+ * handshake and its key.
+ *
+ * The prologue is a PROVE header with only magic, version and kind. Byte 32 is 1 if a secret
+ * file is used, and byte 34 is the security level of the hello. The payload is the bootstrap
+ * version. If the versions differ, both ends report that after the handshake, and close.
+ *
+ * Byte 33 asks for a refusal, because a proxy closes connections too. A root that does not
+ * accept the key then sends a plaintext refusal header. Its rank is the root's security level.
+ * Its ranks are 1 if the root uses the default secret file, and 2 for `HOCKET_SECRET_FILE`. Its
+ * round is 1 if the root cannot authenticate anyone.
+ *
+ * With `off`, ranks that lack libcrypto join in plaintext. A root that lacks it answers message
+ * 1 with PLAIN, and the rank starts over. Any other root answers a plaintext join with a
+ * plaintext refusal.
+ *
+ * If identities are exchanged, the job in the key is the hash of the empty name. */
 #ifndef HKI_STREAM_H
 #define HKI_STREAM_H
 

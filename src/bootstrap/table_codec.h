@@ -1,9 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Delta encoding of the tables that the bootstrap root sends to every rank. Most bytes of a row
- * equal those of the row before, so they are left out. docs/internals/protocol.md has the format.
+ * equal those of the row before, so they are left out.
  *
- * These are pure functions. A table has `bytes` in all, and `row_bytes` in each row. */
+ * These are pure functions. A table has `bytes` in all, and `row_bytes` in each row.
+ *
+ * The encoding consists of runs, each of which begins with a byte b. If b is below 128, b + 1
+ * literal bytes follow. Otherwise b - 127 bytes repeat those of the previous row, or are zero in
+ * the first. */
 #ifndef HKI_TABLE_CODEC_H
 #define HKI_TABLE_CODEC_H
 

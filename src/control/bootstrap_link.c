@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Keeps a bootstrap connection open until a control link replaces it. Creation does not wait for
- * those links, and a process behind a firewall or a proxy may die before its own is up. */
+ * those links, and a process behind a firewall or a proxy may die before its own is up.
+ *
+ * Its last two bytes give the reason (1 no longer needed, 2 left the job, 3 exits) and an exit
+ * code. Any other end counts as a break. */
 #include "control/remote.h"
 
 #include "os/os.h"

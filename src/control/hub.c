@@ -2,7 +2,20 @@
  *
  * Handles processes that cannot be dialed. One process of a job, the hub, has a control link to
  * each on another machine, in whichever direction works. It passes on requests to connect back. It
- * also knows whether a port refuses because its process has ended, or because of a firewall. */
+ * also knows whether a port refuses because its process has ended, or because of a firewall.
+ *
+ * A control link's hello has the complement of the first `uid`, the ranks of the bootstrap, and
+ * channel 0. A rank dials one after waiting 20 ms for a peer. It uses the peer's instead if it
+ * only monitors that peer.
+ *
+ * The hub is the lowest rank that has neither ended nor refused for 1 s. Rank 0 dials its links
+ * during creation, and a process that lacks one after 1 s dials it itself. Its dialer replaces
+ * one on which an acknowledged heartbeat gets no reply for 2 s.
+ *
+ * A rank that is refused, or not connected after 0.5 s, asks its peer to connect back, if need
+ * be through the hub. A refusal shows a death only if that port has accepted before, the hub
+ * says so, or the peer does not replace its own connection. After any break, a process that the
+ * hub cannot confirm must answer within 5 s, or 10 s if its port accepts. */
 #include "control/remote.h"
 
 #include "net/tcp/tcp_reverse.h"

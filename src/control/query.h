@@ -4,7 +4,16 @@
  * from their control ports (docs/internals/protocol.md).
  *
  * Each rank of a multi-host job keeps a peer file beside its record, which only its user can read.
- * It has the addresses of the remote ranks, and a key that is good for nothing but queries. */
+ * It has the addresses of the remote ranks, and a key that is good for nothing but queries.
+ *
+ * A hello with channel 2^32 - 1 asks for the rank's flight record, with at most as many calls as
+ * its socket index says. Its pre-shared key is HMAC-SHA-256 of "hocket status query" under the
+ * job key. The listener sends message 2 and the record at once, and closes the connection
+ * without awaiting message 3. The reply is encrypted. If the job has no key, the segment token
+ * alone admits the query, and the record is sent in the clear.
+ *
+ * A query whose uid is not 0 asks for a piece of a live trace instead. A uid above all earlier
+ * ones starts that trace, so a replayed query starts none. */
 #ifndef HKI_QUERY_H
 #define HKI_QUERY_H
 

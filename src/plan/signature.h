@@ -2,7 +2,22 @@
  *
  * The signature of a call: what must be equal on all ranks, in 32 bytes. Ranks compare it, and
  * error messages describe the call by it. A signature from a peer is only printed, never used as an
- * index. */
+ * index.
+ *
+ * In all_to_all_v, gather_v and scatter_v, a pair's first message, sent even if empty, adds
+ * counts to the fingerprint. The low 32 bits are the elements expected; the high 32 are the
+ * elements sent, if they take several messages.
+ *
+ * The PyTorch backend adds two terms, which unstable/flags.h describes. With pairwise types, the
+ * signature's last field is 1, and its type and tag are not part of the fingerprint. A pair that
+ * exchanges elements adds a hash of both to the counts. A call with an origin adds a multiple of
+ * it to the fingerprint of each message.
+ *
+ * A collective on GPU buffers has bit 7 of its signature's codec set, and its messages are those
+ * of one plan per staging chunk, whose fingerprint also mixes in the chunk's number. In the
+ * three operations above, that bit is not part of the fingerprint, and a round of empty messages
+ * comes first. Each adds the total elements expected or, if there is a root, sent. Chunks then
+ * omit empty transfers. */
 #ifndef HKI_SIGNATURE_H
 #define HKI_SIGNATURE_H
 

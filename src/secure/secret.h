@@ -3,7 +3,10 @@
  * The secret by which ranks on several hosts know each other: a file that only they can read.
  *
  * Binary copies must be identical. A file that is blank or unreadable is an error, and so is a
- * dangling link. Without HOME, the user database gives the home folder. */
+ * dangling link. Without HOME, the user database gives the home folder.
+ *
+ * A text secret (no control characters except white space) is hashed without BOM, surrounding
+ * white space or white space before an LF, and with one final LF. */
 #ifndef HKI_SECRET_H
 #define HKI_SECRET_H
 

@@ -2,7 +2,12 @@
  *
  * Runs the parts of a large collective (exec/part.h) on several threads. Each channel has its own
  * parts and worker channels, so the channels stay independent. docs/internals/design.md explains
- * how ranks do without an agreement. The engine's lock is held. */
+ * how ranks do without an agreement. The engine's lock is held.
+ *
+ * Over TCP, socket k of channel 5 is worker channel k, and numbers its own messages. Of C
+ * chunks, part p = 1 to n begins at chunk 1 + (C - 1) * (p - 1) / n. For a call on channel c, it
+ * may take worker channel 2 * (p - 1) + c. If ranks give their own counts, each transfer has its
+ * own C. */
 #ifndef HKI_PARALLEL_H
 #define HKI_PARALLEL_H
 

@@ -24,7 +24,7 @@ static inline uint64_t clock_us(clockid_t clock)
 
 ssize_t send(int fd, const void *buf, size_t n, int flags)
 {
-    enum { HEADER = 64, CALL = 2, WAIT = 5, ALIVE = 6 }; /* docs/internals/protocol.md */
+    enum { HEADER = 64, CALL = 2, WAIT = 5, ALIVE = 6 }; /* src/net/tcp/frame.h */
     const ssize_t sent = sendto(fd, buf, n, flags, NULL, 0);
     if (sent > 0) sent_bytes += (uint64_t)sent;
     if (clock_us(CLOCK_MONOTONIC) - window_begin_us >= WINDOW_US) return sent;

@@ -2,7 +2,15 @@
  *
  * Reads and compares job identities; docs/reference/launchers.md#job-identity gives the rules.
  * Launchers nest, and the ranks of one job need not all see the same ones. So an identity has a
- * field for each kind of launcher, and two ranks compare the fields that both have. */
+ * field for each kind of launcher, and two ranks compare the fields that both have.
+ *
+ * Rank and root first exchange job identities, and disconnect on a conflict. On its first
+ * connection, the rank sends its hello without awaiting the root's identity. The frame is a join
+ * with round 2^32 - 1 and zero job, rank and ranks. Its fields are `HOCKET_JOB`, allocation, job
+ * step, MPI job, torchrun id, and the command of `hocket run` with and without its per-node
+ * parts. Each is a hash (8; 0 if absent) and a label (48). Unique addresses skip this: ids, and
+ * Unix sockets named after `HOCKET_JOB`. Under PMI-1 and PMIx, rank 0 publishes an id in
+ * hexadecimal as the key `hocket-id`. */
 #include "bootstrap/launchers/identity.h"
 
 #include "base/wire.h"

@@ -40,7 +40,8 @@
  * lanes once more. A writer publishes its message and then reads `asleep`. If both have a full
  * fence between their two steps, at least one of them sees the other. If both processes support it
  * (`fences` in the heads of the segments), the sleeper alone calls hki_fence_all(). This is a fence
- * on every CPU that runs one of them, so the writer needs only an ordinary store.
+ * on every CPU that runs one of them, so the writer needs only an ordinary store. A writer may read
+ * `fences` only once per port, so a rank that clears it polls again 1 ms into each sleep.
  *
  * tests/models has these protocols for CPUs that reorder loads and stores: `make model`.
  *

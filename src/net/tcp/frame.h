@@ -1,11 +1,70 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Reads and writes the bytes on a TCP lane, with pure functions that accept any input.
- * docs/internals/protocol.md is the standard.
+ * docs/internals/protocol.md has the conventions of all formats.
  *
  * A connection begins with a hello from the side that has connected, and a welcome from the other
  * side. Then frames follow: a head of 64 bytes and `bytes` of payload. Every head ends in a CRC32C
- * of its other bytes. */
+ * of its other bytes.
+ *
+ * A hello has the magic "hklo", and a socket index of 0 to 31. It is the prologue of the Noise
+ * handshake. Its `key` is the start of the job key's SHA-256, with bit 0 set. If a rank lacks
+ * libcrypto, that is 0 and the hello is sent alone.
+ *
+ * The head of a frame, by offset and size of each field:
+ *
+ *   0    2  Magic "hk"
+ *   2    1  Wire version, kind (low 5 bits), compressed (bit 5) and fragment (high 2)
+ *   4    4  Payload length
+ *   8    8  The operation's sequence number and fingerprint
+ *  24   32  Its signature
+ *  56    4  Extra
+ *  60    4  CRC32C of bytes 0-59
+ *
+ * The kinds are:
+ * - 1 DATA. One message, up to a slot long. Extra: its number in the FIFO, from 1. Bit 40 of the
+ *   sequence number says that one of the sender's calls has moved to channel 2. The higher bits
+ *   are then the low ones of the last such call's number.
+ * - 2 CALL. The sender entered this operation. Extra: 1 requests the receiver's calls once it
+ *   enters too.
+ * - 3 FAIL. The payload is a failure report. A rank that reports its own exit puts 116 bytes of
+ *   text at offset 12.
+ * - 4 GOODBYE. The communicator was destroyed. Extra: 1 announces process exit, with the exit
+ *   code as sequence number. Fingerprint: 1 if the sender has neither shrunk nor grown it, so
+ *   that it counts toward no quorum.
+ * - 5 WAIT. The sender is blocked. Sent every 200 ms and on change; with more than 8 ranks, only
+ *   to peers that requested a heartbeat in the last second. Extra: the rank it ultimately waits
+ *   for.
+ * - 6 ALIVE. Heartbeat. A reply gives the last operation entered and, as fingerprint, the last
+ *   completed. Extra: 1 request, 0 reply, 2 the communicator does not exist yet.
+ * - 7 SETUP. The payload is a setup message of the transport. Sent by the side that dialed, once
+ *   the peer has the communicator.
+ * - 8 PATH. A faulty path (192), sent and passed on every 250 ms. During a stall, an empty CALL
+ *   tests the path.
+ * - 9 CONNECT_BACK. The process in the sequence number should connect back to that in extra.
+ * - 10 PROCESS. The hub's reply to it. Extra: 0 that process lives, 1 has ended, 2 has left.
+ *   With 3, that process itself replies to the one in the fingerprint. With 4, it has lost the
+ *   receiver's control connection whose serial number is the fingerprint. With 5, the sender
+ *   closes this connection to replace it.
+ * - 11 RESET. Repeated. A connection has ended at its listener (extra 0) or dialer (1). The
+ *   sequence number holds 32 * channel + index, and from bit 32 the serial number. The
+ *   fingerprint holds the messages received, and from bit 32 those sent. With extra 2, the
+ *   sender has lost its connection to the receiver for good.
+ * - 12 GROUP. The following frames concern the `uid` in the sequence number, or with 0 the job.
+ *   The fingerprint holds the sender's rank there, and from bit 32 the receiver's.
+ * - 13 CREDIT. Extra: how many messages of a shared connection were released, modulo 256.
+ * - 14 SHARED. DATA on that connection. Bytes 4 to 7 hold length (2), channel (1) and that count
+ *   (1).
+ *
+ * Kinds 5 to 12 take control connections, except that RESET with extra 2 may take any.
+ *
+ * A compressed message has the format of kern/lossless.c, and is striped afterwards. It ends
+ * with two 8-byte sums: that of its 8-byte words and remaining bytes, and that of the running
+ * totals. A wrong sum or format gives `HK_CORRUPT`.
+ *
+ * A striped message is a run of DATA frames with consecutive numbers and one fingerprint, the
+ * first on socket 0. Their fragment field is 1, and 2 in the last. A listener may decline a
+ * socket index above 0 with "wrong destination". */
 #ifndef HKI_FRAME_H
 #define HKI_FRAME_H
 

@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * The bytes on a TCP lane are those of docs/internals/protocol.md, and any others are refused. */
+ * The bytes on a TCP lane are those of frame.h, and any others are refused. */
 #include "net/tcp/frame.h"
 
 #include "base/wire.h"

@@ -12,7 +12,10 @@
  * - If the preferred address fails and another works, the process warns once and keeps using
  *   that.
  * - An address that has worked is retried for 60 s, so a short outage does not change the
- *   network. */
+ *   network.
+ *
+ * A sender connects to 127.0.0.1 if the machine keys match, and skips advertised addresses that
+ * are its own. With a high latency, it opens channels 0, 1 and 3 together. */
 #ifndef HKI_TCP_ADDRESS_H
 #define HKI_TCP_ADDRESS_H
 

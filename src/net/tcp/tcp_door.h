@@ -4,7 +4,15 @@
  * and has authenticated if the job has a key. Then it becomes a link (tcp_link.h) whose inbox has
  * that hello, a reverse connection, or a status query.
  *
- * The engine's lock guards all of it. */
+ * The engine's lock guards all of it.
+ *
+ * It holds at most 64 unauthenticated connections, and silently closes those meant for another
+ * process. These hellos get no usual welcome:
+ * - The communicator does not exist yet: up to 1024 hellos are held for 60 s.
+ * - No descriptor is free: "wait", then close. With no queued messages, close after handshake
+ *   message 2.
+ * - The communicator has ended: "welcome", then FAIL or GOODBYE.
+ * - The initiator's communicator has failed: FAIL follows its hello. */
 #ifndef HKI_TCP_DOOR_H
 #define HKI_TCP_DOOR_H
 

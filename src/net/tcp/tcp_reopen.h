@@ -5,6 +5,7 @@
  * Nothing is resent. The link keeps its queue and all that has arrived. Its dialer's next hello
  * says how many messages it has sent and received, and the other end compares that with its own
  * counts. If that takes long, both ends send their counts in RESET frames (src/control).
+ * If the counts differ, the listener replies "wrong destination", and both ends fail.
  * The engine's lock is held.
  *
  * After a connection has ended, a peer counts as lost in these cases:

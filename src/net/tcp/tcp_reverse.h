@@ -4,7 +4,10 @@
  *
  * That process keeps a few authenticated connections open to each peer. The peer takes one where it
  * would have called connect(), and the process then treats its end as newly accepted. So the usual
- * handshake follows, and nothing else knows who has dialed. The engine's lock is held. */
+ * handshake follows, and nothing else knows who has dialed. The engine's lock is held.
+ *
+ * It keeps four per peer, whose hello has HKI_REVERSE_CHANNEL. An end of file on them counts as
+ * a refusal if a busy connection has ended too, or if they are not replaced within 2 s. */
 #ifndef HKI_TCP_REVERSE_H
 #define HKI_TCP_REVERSE_H
 

@@ -2,10 +2,17 @@
  *
  * The encrypted records of bootstrap connections, query replies and links.
  * A seal stands between its user and the socket: bytes go in and come out as they do there.
- * docs/internals/protocol.md is the standard for the bytes.
  *
  * A seal has buffers like those of the kernel. So bytes may still wait here when the link has none
- * left to send, or when the socket has none left to read. */
+ * left to send, or when the socket has none left to read.
+ *
+ * A record holds the authenticated length (4), ciphertext and tag (16). The nonce is 4 zero
+ * bytes and a counter from 0. Lengths are at most 4096 in bootstrap and queries, and otherwise
+ * 131072.
+ *
+ * A direction's first key is HMAC-SHA-256 of the cipher's name under its Noise key. After every
+ * 2^21 records, the next key is derived from the last in the same way. AES takes a key's first
+ * 16 bytes. */
 #ifndef HKI_TCP_SEAL_H
 #define HKI_TCP_SEAL_H
 

@@ -7,7 +7,11 @@
  * The receiver always has room for them, so an unread message blocks no other. A sender without
  * credit takes the channel's own link instead. The engine's lock is held.
  *
- * Small means up to 8 KiB. Larger messages open a link for each channel and direction. */
+ * Small means up to 8 KiB. Larger messages open a link for each channel and direction.
+ *
+ * It is channel 4 in a hello, and takes messages of channels 0 to 3 that have up to 8320 bytes.
+ * A sender has 16 credits. If both ranks dial it at once, the lower one replies "wrong
+ * destination", unless its own handshake is unfinished. */
 #ifndef HKI_TCP_SHARED_H
 #define HKI_TCP_SHARED_H
 
