@@ -1,6 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Each check proposes a change, and reports a problem if the replay predicts that it is worth it.
- * docs/reference/metrics.md describes the checks. */
+ * docs/reference/metrics.md describes the checks.
+ *
+ * At least 75 % of the steps must show half of the gain that is needed.
+ * - straggler: a rank must be late more often than chance explains.
+ * - compression: tries bf16, and prefers fp8 if that is 10 % faster. For DDP it prefers lowrank
+ *   if that is another 20 % faster, assuming 1/16 of fp8's traffic.
+ * - accumulation: comes after the other remedies. It is not offered to a PyTorch job on one
+ *   host, whose settings gain more.
+ *
+ * `combined` does not add to the number of problems. */
 #include "doctor/trace_checks.h"
 
 #include <math.h>

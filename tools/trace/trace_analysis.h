@@ -1,6 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The figures of a trace that the report, the page and the checks share. docs/reference/metrics.md
- * defines them. Arrays "by owner" are indexed like trace_job.owners. */
+ * defines them. Arrays "by owner" are indexed like trace_job.owners.
+ *
+ * The finding names a straggler if the waiting for it is at least 10 % of the exposed time, and
+ * 1.5 times the waiting for any other rank. With several optimizers, the one that is called most
+ * often defines the steps. Without DDP or FSDP2, fwd+bwd begins with the first operator that
+ * autograd records.
+ *
+ * CPU time in calls is measured during waits, and taken as wall time otherwise. */
 #ifndef HOCKET_TRACE_ANALYSIS_H
 #define HOCKET_TRACE_ANALYSIS_H
 

@@ -6,7 +6,12 @@
  * such as the ones that complete PyTorch's futures, finish operations while the program computes.
  * The program then waits for the futures outside hocket, so that wait must be inferred. DDP issues
  * the same sequence of buckets in every step, and blocks from the issue of the last bucket until
- * all are complete. Steps are therefore found as the period of the operations' sizes. */
+ * all are complete. Steps are therefore found as the period of the operations' sizes.
+ *
+ * In traced training steps, the wait begins where backward ends, and needs no inference. Limits:
+ * the estimate is too high for a program that computes between its last issue and its wait for
+ * the futures, or whose sizes do not repeat. It leaves out the work after the last operation,
+ * such as copying or decompressing gradients. */
 #include "trace_analysis.h"
 
 #include <stdlib.h>

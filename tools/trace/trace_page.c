@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Writes the page. Names from the trace appear only in its JSON, and the page's program inserts
- * them only as text. */
+ * them only as text.
+ *
+ * The page of a large trace averages the timeline, and lists only the 20,000 longest events, or
+ * none beyond 128 ranks. */
 #include "trace_analysis.h"
 
 #include "common/output.h"

@@ -2,7 +2,11 @@
  *
  * Finds who waited for whom. A rank waits from its entry into an operation until the entry of the
  * last rank, or of the other side of a send or receive. Only exposed time counts, and each moment
- * only once, however many operations are in flight. */
+ * only once, however many operations are in flight.
+ *
+ * Traces hold no tags, so the k-th send between two ranks is matched with the k-th receive if
+ * their sizes agree. A rank that receives from HK_ANY_SOURCE has none of its receives on that
+ * communicator matched. */
 #include "trace_analysis.h"
 
 #include <stdlib.h>

@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
- * What one rank is doing, by its flight record: its calls, waits and rates. */
+ * What one rank is doing, by its flight record: its calls, waits and rates.
+ *
+ * `compute` is the share of time not blocked in hocket. Under DDP, it is the time without an
+ * operation in flight, plus the main thread's CPU time during operations. During a hang, `cpu`
+ * is the mean since shortly before the last call. Small calls less than 50 us apart are
+ * sampled. */
 #ifndef HOCKET_FLIGHT_ACTIVITY_H
 #define HOCKET_FLIGHT_ACTIVITY_H
 

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Prints an analyzed job as text or JSON, for `hocket why` and `hocket top`. */
+ * Prints an analyzed job as text or JSON, for `hocket why` and `hocket top`.
+ *
+ * If a straggler costs more time than all transfers, a slow or lossy link is not named as the
+ * cause. A narrow terminal shows fewer columns. A pipe gets all, with each rank's call on a
+ * second line. */
 #ifndef HOCKET_FLIGHT_VIEW_H
 #define HOCKET_FLIGHT_VIEW_H
 
