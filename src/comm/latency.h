@@ -2,7 +2,15 @@
  *
  * Estimates the latency within any group of hosts from a few round trips per host. The estimate is
  * the longest hop that it takes to connect them (single linkage). So a group within one site has a
- * low latency, and a single wrong measurement does not count where there is another path. */
+ * low latency, and a single wrong measurement does not count where there is another path.
+ *
+ * What changes with the round trip:
+ * - From 0.75 ms: small calls take one or two rounds. Large ones are pipelined, and TCP paces
+ *   them. Queued calls send before the earlier ones finish, and sends before their receives are
+ *   posted.
+ * - From 2 ms: messages are striped, and a sender adds streams when socket buffers cap its rate.
+ * - From 14 ms: reductions of up to 1 MiB per host avoid the ring, unless the job spans sites of
+ *   several hosts. */
 #ifndef HKI_LATENCY_H
 #define HKI_LATENCY_H
 

@@ -7,7 +7,13 @@
  * If the probe fails, nothing changes.
  *
  * Collectives from the second large one on are paused meanwhile, so that the links are idle. That
- * needs no agreement: a rank resumes them as soon as the probe stalls. */
+ * needs no agreement: a rank resumes them as soon as the probe stalls.
+ *
+ * The second large call waits for at most a quarter of its timeout. A group with a timeout below
+ * 10 s sends no probe, because that could make it expire. Sends and calls with per-rank counts
+ * never start one. A codec's `auto` in the environment probes during creation, unless sites are
+ * declared. A process remembers its rate, so later groups on those hosts send no probe. The tune
+ * file does not cache the rates of links that need several streams. */
 #ifndef HKI_LINK_UPDATE_H
 #define HKI_LINK_UPDATE_H
 

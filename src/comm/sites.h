@@ -1,5 +1,19 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Assigns the hosts of a job to sites: by HOCKET_SITE, by Slurm's topology, or by round trips. */
+ * Assigns the hosts of a job to sites: by HOCKET_SITE, by Slurm's topology, or by round trips.
+ *
+ * Without names, the first of these that applies gives the sites:
+ * - Slurm's `SLURM_TOPOLOGY_ADDR`, at the lowest level that puts several of the job's hosts
+ *   together. Sites are ordered by their addresses. If there is only one, a gap can still divide
+ *   it.
+ * - A gap in the round trips. Those between sites must be at least 0.25 ms, and three times
+ *   those within. Below 0.75 ms, each site needs two hosts. A host measures only the next five
+ *   in rank order, so a site whose hosts are further apart is split.
+ *
+ * With sites, plans treat all hosts' links as equal. A group with one host per site has no such
+ * sites, so its probe crosses the uplinks.
+ *
+ * With only detected sites, barriers and small calls take the sites into account from a round
+ * trip of 0.75 ms on, except for floating-point sums and products. */
 #ifndef HKI_COMM_SITES_H
 #define HKI_COMM_SITES_H
 

@@ -7,7 +7,12 @@
  * Over TCP, socket k of channel 5 is worker channel k, and numbers its own messages. Of C
  * chunks, part p = 1 to n begins at chunk 1 + (C - 1) * (p - 1) / n. For a call on channel c, it
  * may take worker channel 2 * (p - 1) + c. If ranks give their own counts, each transfer has its
- * own C. */
+ * own C.
+ *
+ * HOCKET_THREADS=auto stays with one thread if the slowest link has at most 3.2 Gbit/s, or 1.2
+ * with a codec or encryption. So does a process without a progress thread. A call is not split
+ * under HOCKET_PACE, or if it would then use fewer of a link's streams. In Gloo's place, neither
+ * are gather and scatter among three or more ranks. */
 #ifndef HKI_PARALLEL_H
 #define HKI_PARALLEL_H
 

@@ -9,7 +9,13 @@
  * equal ones. With a subnet per host, each takes its fastest port.
  *
  * Of several VLANs or partitions, ranks take rank 0's first that all have, unless
- * HOCKET_IB_ADDR_RANGE or HOCKET_IB_PKEY is set. `ibv_devinfo -v` shows the GID tables. */
+ * HOCKET_IB_ADDR_RANGE or HOCKET_IB_PKEY is set. `ibv_devinfo -v` shows the GID tables.
+ *
+ * If a LID, or the index of a GID or partition, changes, new connections use it, and existing
+ * ones can fail. A port that goes down causes a warning until the retransmissions run out.
+ *
+ * `hocket info rdma` and `hocket doctor` show the port that each host would choose on its own,
+ * which can differ from the job's. */
 #ifndef HKI_IB_SOURCES_H
 #define HKI_IB_SOURCES_H
 

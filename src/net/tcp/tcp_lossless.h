@@ -1,6 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * HOCKET_LOSSLESS. The sender alone decides, message by message, before striping and encryption.
- * The engine's lock is held. */
+ * The engine's lock is held.
+ *
+ * While computation hides the transfer, or the program only polls, `auto` compresses only
+ * messages that are mostly zeros. `hocket perf`, `tune` and the link probe never compress. */
 #ifndef HKI_TCP_LOSSLESS_H
 #define HKI_TCP_LOSSLESS_H
 
