@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hk_comm_dump: what each rank is doing. Signal handlers may call it, so it uses async-signal-safe
- * functions only. */
+ * functions only.
+ *
+ * A rank that is not visible in /proc shows only its last finished collective. */
 #include "comm/comm.h"
 
 #include "base/decimal.h"

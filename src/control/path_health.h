@@ -1,6 +1,15 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Tells from samples of TCP_INFO whether the network path to a host is faulty. It makes no system
- * calls. */
+ * calls.
+ *
+ * A link is slow if it delivers less than a third of this rank's share of the probed rate. A
+ * full link is also slow if it had less than a third of another host's rate from the start. From
+ * a loss of 5 % on, a link is lossy only if small test packets get lost too. Otherwise a rate
+ * limit drops the data, and the link is at most slow.
+ *
+ * Limits: any rank might share a link, so the larger the job, the slower a link must be to count
+ * as slow. A rate limit or a short queue can count as lossy if it drops less than 5 % of the
+ * packets. One that drops more can do so for its first seconds. */
 #ifndef HKI_PATH_HEALTH_H
 #define HKI_PATH_HEALTH_H
 

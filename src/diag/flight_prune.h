@@ -1,5 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Limits the room that flight records take. docs/reference/flight-records.md states the rules. */
+ * Limits the room that flight records take.
+ *
+ * A starting rank removes its user's old records:
+ * - The job that failed last stays, whatever its size. So do the dead ranks of a running job.
+ * - An earlier job stays while the later ones take at most 16 MiB, and all fit into a quarter of
+ *   the file system. On a nearly full one, it is removed.
+ * - A job is removed 7 days after its end.
+ *
+ * A record must leave 64 MiB of its file system free, or a tenth if that is less. */
 #ifndef HKI_FLIGHT_PRUNE_H
 #define HKI_FLIGHT_PRUNE_H
 

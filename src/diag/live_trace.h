@@ -4,7 +4,9 @@
  *
  * The tool sets hk_flight_log.trace_request, in the file or by a status query. The rank notices
  * that at its next timed call or periodic check, and records into a file beside its flight record.
- * The tool reads that file, or fetches it in pieces. Only one release reads it. */
+ * The tool reads that file, or fetches it in pieces. Only one release reads it.
+ *
+ * The file of a killed rank stays until another rank starts. */
 #ifndef HKI_LIVE_TRACE_H
 #define HKI_LIVE_TRACE_H
 

@@ -4,7 +4,10 @@
  * engine's lock guards it.
  *
  * Reading the clock would slow a small call by a tenth. So calls that follow each other closely
- * are sampled, and each sample stands for `weight` calls. Long waits are always measured. */
+ * are sampled, and each sample stands for `weight` calls. Long waits are always measured.
+ *
+ * Limits: a stack of more than about 50 frames loses its middle. A faulty network path has the
+ * names of its sites only if host and site together have at most 40 bytes. */
 #ifndef HKI_RECORDER_H
 #define HKI_RECORDER_H
 

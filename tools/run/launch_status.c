@@ -1,5 +1,14 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Prints what each rank is doing, stragglers first, from the flight records of its processes. */
+ * Prints what each rank is doing, stragglers first, from the flight records of its processes.
+ *
+ * In the table:
+ * - A rank has one row per communicator that it waits on. If it is not waiting, its row shows
+ *   its last operation.
+ * - `for` is how long the rank has waited. For a straggler, it is how long local ranks have
+ *   waited for it.
+ * - `1a2b3c4d as 0 of 2` means that the process is rank 0 of 2 in the subcommunicator
+ *   `1a2b3c4d`.
+ * - `hk_comm_split` appears as an all_gather, and `hk_comm_destroy` as a barrier. */
 #include "launch.h"
 
 #include <stdlib.h>

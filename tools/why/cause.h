@@ -1,5 +1,26 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Finds why a job hangs or has failed. `hocket why`, `top` and `run` all show this analysis. */
+ * Finds why a job hangs or has failed. `hocket why`, `top` and `run` all show this analysis.
+ *
+ * A rank's exception is reported even if a barrier in its `finally` then mismatches or
+ * deadlocks. Among different calls without a majority, the rank that broke the pattern of
+ * earlier calls is named, or else both. Two ranks on different lines are both named. So are the
+ * ranks of a job of two with a missing call, because the other may have made a call too many.
+ *
+ * Limits:
+ * - If a launcher ends one rank more than 50 ms before the others, that rank can be reported as
+ *   dead.
+ * - Survivors miss a crash in a Python job if the rank is alone on its host, or if the launcher
+ *   ends them before they get a CPU.
+ * - Ranks that do not wait for a late one may finish a rooted call and leave. If the late rank
+ *   on another host then makes a different call, the error and `why` name a rank that has left.
+ * - A Python rank that leaves with `sys.exit(1)` looks like a missing call until its process has
+ *   ended, or if `why` cannot read its record.
+ * - In a busy job, a signal handler that only sets a flag goes unnoticed. A rank that then saves
+ *   a checkpoint while the others wait is called late.
+ * - `why` calls a running rank late only if it has that rank's record. The others' records
+ *   cannot show whether the rank is blocked itself.
+ * - If a listening thread waits in vain, `why` blames nobody. If the main thread listens, `why`
+ *   can blame its peer, or report a missing call when that destroys the group. */
 #ifndef HOCKET_FLIGHT_CAUSE_H
 #define HOCKET_FLIGHT_CAUSE_H
 

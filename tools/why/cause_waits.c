@@ -4,7 +4,11 @@
  * from every rank that has waited long. The cause is a rank at which they end, or else a cycle.
  *
  * An edge leads to the thread that would make the missing call. The search starts from the workers,
- * and only then from other threads, which may just be listening for commands. */
+ * and only then from other threads, which may just be listening for commands.
+ *
+ * A listener is a thread beside the worker, in a receive or a broadcast. A barrier or an
+ * all_gather counts too, unless other ranks call it from such threads. If no rank is blocked,
+ * the report mentions that wait. */
 #include "why/cause.h"
 
 #include <stdlib.h>

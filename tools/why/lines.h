@@ -1,5 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Finds and shows where the ranks are in the user's program. */
+ * Finds and shows where the ranks are in the user's program.
+ *
+ * A rank's line is its innermost frame outside PyTorch, hocket and the standard library. If that
+ * is in an installed package, the line of the user's code that led there is given too. A program
+ * that pip has installed counts as the user's if it is started with `python -m` or with its
+ * command. */
 #ifndef HOCKET_FLIGHT_LINES_H
 #define HOCKET_FLIGHT_LINES_H
 
