@@ -8,7 +8,10 @@
  * has entered that call. So a peer that has entered a call, and shows neither it nor an earlier
  * one, has a plain buffer or has decided. The result does not depend on who decides first.
  *
- * The engine's lock is held. */
+ * The engine's lock is held.
+ *
+ * PyTorch passes permuted tensors from 2 KiB. It copies them for reduce and broadcast below 64
+ * KiB under the name "hocket", and with more than two ranks in Gloo's place. */
 #ifndef HKI_PERMUTED_H
 #define HKI_PERMUTED_H
 

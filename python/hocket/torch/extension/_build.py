@@ -3,6 +3,9 @@
 extension is built against the installed torch.
 
 A finished extension appears by an atomic rename, so readers need no lock.
+
+Ranks and jobs that share a cache compile once, on any file system. Each new job retries a failed
+build. The build continues if its job is killed, unless its whole cgroup is; Ctrl-C ends it.
 """
 
 from __future__ import annotations

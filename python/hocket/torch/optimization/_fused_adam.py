@@ -2,6 +2,10 @@
 """Updates parameters with PyTorch's fused kernel where its default Adam or AdamW would run.
 
 The choice is made below the optimizer, so its options, state and hooks stay as they are.
+
+A `differentiable`, `capturable` or compiled optimizer keeps the default kernel. So does a step
+under a tracer, a `torch.func` transform or forward-mode AD. So do a parameter group with a
+parameter on a GPU, a parameter with gaps, and tensor subclasses other than DTensor.
 """
 
 from __future__ import annotations

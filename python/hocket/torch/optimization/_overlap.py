@@ -1,5 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Overlaps FSDP2's collectives between hosts with computation, as CUDA streams do on GPUs."""
+"""Overlaps FSDP2's collectives between hosts with computation, as CUDA streams do on GPUs.
+
+Limit: HSDP's all_reduce overlaps, but not the reduce_scatter before it. A layer's reduction still
+blocks if the program could see its buffer. Examples are an optimizer in backward, a custom
+collective, and a gradient's `to_local()` that is kept for the next pass.
+"""
 
 from __future__ import annotations
 

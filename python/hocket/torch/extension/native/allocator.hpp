@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 // A caching allocator for large CPU tensors, which saves a training step its page faults.
+// It serves tensors from 64 KiB. Unused memory is released within seconds, except for 8 MiB.
+// Memory that slow steps reuse stays for up to 10 minutes. `destroy_process_group()` releases
+// the cache. The allocator stays off if tcmalloc, jemalloc or mimalloc is preloaded, since those
+// have their own caches.
 #pragma once
 
 namespace hocket {
