@@ -1,6 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Reads a text file that a user has named, without loading much of one that is named by mistake.
- * docs/reference/cli.md lists the limits. */
+ * The limits, and what happens to a larger or foreign file:
+ * - Plan: 8 GiB of UTF-8 text; exit code 2.
+ * - Topology capture: 64 MiB of UTF-8 or UTF-16, with 131,072 <object> and <info> elements, 63
+ *   deep; exit code 2.
+ * - Trace of one rank and communicator: 64 GiB; skipped with a warning.
+ * - Flight record: 1 MiB; skipped with a warning.
+ * - Tune file: below 1 MiB; jobs warn and leave it unchanged, and `hocket tune` exits with 2. */
 #ifndef HOCKET_TOOL_INPUT_H
 #define HOCKET_TOOL_INPUT_H
 
