@@ -309,7 +309,7 @@ torch-progress: all
 	@scripts/with_torch $(BUILD_DIR) tests/python/differential/progress/main.py $(ARGS)
 
 # make clients [ARGS="--quick"]: programs that know gloo only, on hocket in its place
-# (docs/reference/pytorch.md#tested-frameworks).
+# (bench/frameworks.md).
 clients: all
 	@scripts/with_torch $(BUILD_DIR) tests/python/clients/clients.py $(BUILD_DIR) $(ARGS)
 

@@ -49,7 +49,7 @@ from common import virtualenv  # noqa: E402
 from sample import sample, shard  # noqa: E402
 
 SAMPLED_CLIENTS = 2  # with --quick
-PAGE = ROOT / "docs/reference/pytorch.md"
+PAGE = ROOT / "bench/frameworks.md"
 TORCH = f"torch=={version('torch')}"
 BLOCK = r"^# /// script\n((?:#.*\n)+?)# ///\n"
 LIMIT_S = 3600  # of one command
@@ -275,7 +275,7 @@ def main() -> int:
     p.add_argument("--shard", type=shard, default="1/1", metavar="K/N", help="every Nth command")
     either = p.add_mutually_exclusive_group()
     either.add_argument("--quick", action="store_true", help="a sample, on hocket alone")
-    either.add_argument("--write", action="store_true", help="update docs/reference/pytorch.md")
+    either.add_argument("--write", action="store_true", help="update bench/frameworks.md")
     either.add_argument("--install", action="store_true", help="only create the environments")
     a = p.parse_args()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that end_group is called
