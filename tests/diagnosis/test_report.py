@@ -37,6 +37,7 @@ def metrics(ranks):
     }
 
 
+@pytest.mark.slow(after=1)
 @pytest.mark.parametrize("variable", [None, "HOCKET_STATS", "HOCKET_TRACE"])
 def test_a_live_trace_names_the_straggler_each_time(variable, tmp_path):
     variables = {variable: tmp_path if variable == "HOCKET_TRACE" else 1} if variable else {}
@@ -50,6 +51,7 @@ def test_a_live_trace_names_the_straggler_each_time(variable, tmp_path):
         assert len(ranks.running()) == 3
 
 
+@pytest.mark.slow
 def test_a_trace_may_begin_and_end_inside_a_span():
     model = "steps=100000 layers=2 kib=4 forward_ms=20 backward_ms=20 spans=1"
     with Job() as ranks:
@@ -76,14 +78,13 @@ def test_all_hosts_send_long_traces_and_no_secret():
     hosts(3)
     name, secret = "<script>alert('&')</script>", "hunter2"
     with Job(hosts=[0, 1, 1, 2], API_TOKEN=secret, HOCKET_DEBUG_FILE=f"/none/{secret}") as ranks:
-        ranks.start_ranks(
-            [SCRIPTED_RANK, "barrier", f"print ready {secret}", "barrier", "repeat size=1"],
-            [job.emulated(host) for host in ranks.hosts],
-            lambda r: (
-                ranks.environment(ranks.hosts[r])
-                | {"HOCKET_JOB": name, "HOCKET_SITE": "<i>" if r else "a", "HOCKET_SLOTS": 8}
-            ),
-        )
+        for r, host in enumerate(ranks.hosts):
+            # Messages to itself fill the trace even if barriers are slow.
+            own = [f"recv size=1 peer={r} mode=1", f"send size=1 peer={r}", "wait"] * 200
+            script = "barrier", f"print ready {secret}", "barrier", *own, "repeat size=601"
+            variables = {"HOCKET_JOB": name, "HOCKET_SITE": "<i>" if r else "a", "HOCKET_SLOTS": 8}
+            variables = ranks.environment(host) | ranks.rank_variables(r, 4) | variables
+            ranks.start([SCRIPTED_RANK, *script], variables, job.emulated(host))
         ranks.await_output()
         text, trace = report(ranks, "--duration", "2s")
         page = (ranks.folder / "page").read_text()
@@ -97,6 +98,7 @@ def test_all_hosts_send_long_traces_and_no_secret():
     assert len(tokens) == 4 and not any(word in page for word in (secret, name, *tokens))
 
 
+@pytest.mark.slow
 def test_a_death_during_the_trace_leads_the_page():
     with Job("straggler", victim=1, ranks=2) as ranks:
         ranks.await_output()
@@ -191,6 +193,7 @@ def test_textfile():
         assert "cannot write" in ranks.hocket("top", "--textfile", "/none/x.prom", code=2)
 
 
+@pytest.mark.slow
 def test_a_job_that_leaves_its_bootstrap_is_one_job():
     for _ in range(20):
         with Job("late") as ranks:
