@@ -56,7 +56,7 @@ static void try_live(const uint8_t *data, size_t size)
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
-    try_live(data, size);
+    if (size) try_live(data, size);
     try(data, size);
     if (size < HKI_TRACE_HEAD) return 0;
     uint8_t *copy = malloc(size);

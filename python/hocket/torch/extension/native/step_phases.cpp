@@ -149,7 +149,8 @@ at::CallbackHandle add_callback(const std::unordered_set<at::RecordScope> &scope
     const auto end = [](const at::RecordFunction &range, at::ObserverContext *) {
         if (step_phases) step_phases->end(range);
     };
-    return at::addGlobalCallback(at::RecordFunctionCallback(begin, end).needsIds(true).scopes(scopes));
+    return at::addGlobalCallback(
+        at::RecordFunctionCallback(begin, end).needsIds(true).scopes(scopes));
 }
 
 } // namespace
