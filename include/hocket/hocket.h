@@ -43,7 +43,7 @@ extern "C" {
 #define HK_API __attribute__((visibility("default")))
 
 #define HK_VERSION_MAJOR 0
-#define HK_VERSION_MINOR 9
+#define HK_VERSION_MINOR 10
 #define HK_VERSION_PATCH 0
 #define HK_VERSION (HK_VERSION_MAJOR * 10000 + HK_VERSION_MINOR * 100 + HK_VERSION_PATCH)
 
