@@ -7,7 +7,13 @@ include(GNUInstallDirs)
 install(DIRECTORY ${PROJECT_SOURCE_DIR}/include/hocket DESTINATION ${CMAKE_INSTALL_INCLUDEDIR}
         FILES_MATCHING PATTERN "*.h")
 set_target_properties(hocket_static PROPERTIES EXPORT_NAME static)
-install(TARGETS hocket hocket_static EXPORT hocket
+set(libraries hocket hocket_static)
+set(rpath "")
+if(SKBUILD) # the Python package, whose folder the dynamic loader does not search
+  set(libraries hocket)
+  set(rpath " -Wl,-rpath,\${libdir}")
+endif()
+install(TARGETS ${libraries} EXPORT hocket
         LIBRARY DESTINATION ${CMAKE_INSTALL_LIBDIR} ARCHIVE DESTINATION ${CMAKE_INSTALL_LIBDIR}
         INCLUDES DESTINATION ${CMAKE_INSTALL_INCLUDEDIR})
 if(TARGET hocket_command)
@@ -41,7 +47,7 @@ Name: hocket
 Description: Collective communication for distributed training
 Version: ${PROJECT_VERSION}
 Cflags: -I\${includedir}
-Libs: -L\${libdir} -lhocket
+Libs: -L\${libdir}${rpath} -lhocket
 Libs.private: -lm -lpthread -ldl
 ")
 install(FILES ${PROJECT_BINARY_DIR}/gen/hocket.pc DESTINATION ${CMAKE_INSTALL_LIBDIR}/pkgconfig)

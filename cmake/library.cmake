@@ -39,8 +39,7 @@ set_target_properties(hocket_static PROPERTIES OUTPUT_NAME hocket)
 add_library(hocket::hocket ALIAS hocket) # the names that find_package(hocket) gives too
 add_library(hocket::static ALIAS hocket_static)
 foreach(t hocket hocket_static)
-  target_include_directories(${t} PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}/include>
-                             $<INSTALL_INTERFACE:include>)
+  target_include_directories(${t} PUBLIC $<BUILD_INTERFACE:${PROJECT_SOURCE_DIR}/include>)
   target_link_libraries(${t} PUBLIC Threads::Threads ${CMAKE_DL_LIBS} m)
 endforeach()
 

@@ -1,6 +1,5 @@
-# The Python package: `pip install .` runs this project with SKBUILD set and takes what is installed
-# here, the library and the command, beside the files of python/hocket. Only the optional PyTorch
-# extension is compiled for a Python, and others ignore it. So one wheel serves all of them.
+# The Python package: `pip install .` runs this project with SKBUILD set. It takes what is installed
+# here and by install.cmake, beside the files of python/hocket.
 include(CheckSymbolExists)
 check_symbol_exists(__GLIBC__ features.h HOCKET_GLIBC)
 set(here "${CMAKE_SYSTEM_NAME} ${CMAKE_SYSTEM_PROCESSOR}")
@@ -10,18 +9,14 @@ endif()
 foreach(t hocket hocket_command hocket_xla)
   target_link_options(${t} PRIVATE -s -Wl,--build-id=sha1) # perf finds probes by build id
 endforeach()
-install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so)
-# A linked C program asks for the soname, and a wheel cannot hold a symbolic link.
-install(PROGRAMS $<TARGET_FILE:hocket> DESTINATION hocket/lib RENAME libhocket.so.0)
+set_property(TARGET hocket PROPERTY VERSION) # a wheel holds a copy for each symbolic link
 install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
-# Messages and --help cite these pages.
+install(FILES python/hocket_jax.pth DESTINATION .)
+# Messages and --help cite the manual, whose commands run the examples.
 install(DIRECTORY docs DESTINATION hocket FILES_MATCHING PATTERN *.md PATTERN *.yml
         PATTERN pictures EXCLUDE)
-install(FILES python/hocket_jax.pth DESTINATION .)
-# The native PyTorch backend is compiled against these headers when it is first used.
-install(FILES include/hocket/hocket.h DESTINATION hocket/include/hocket)
-install(DIRECTORY include/hocket/unstable DESTINATION hocket/include/hocket)
-install(PROGRAMS $<TARGET_FILE:hocket_command> DESTINATION hocket/bin RENAME hocket)
+install(FILES README.md SECURITY.md CHANGELOG.md DESTINATION hocket)
+install(DIRECTORY examples DESTINATION hocket PATTERN __pycache__ EXCLUDE PATTERN demo EXCLUDE)
 
 # The extension's name depends on these hashes, so it is still found if the files are deleted.
 file(GLOB sources python/hocket/torch/extension/native/*.[ch]pp include/hocket/hocket.h
@@ -36,18 +31,11 @@ file(WRITE ${PROJECT_BINARY_DIR}/sources.sha256 "${manifest}")
 # Without a file directly in it, pip would leave an editable installation's folder, as a package.
 install(FILES ${PROJECT_BINARY_DIR}/sources.sha256 DESTINATION hocket)
 
-option(HOCKET_TORCH "put the extension for the installed PyTorch into the wheel" OFF)
+# build_backend.py turns the setting HOCKET_TORCH=ON into the module path of the extension's build.
 if(HOCKET_TORCH)
-  # pip hides the installed packages from a build by PYTHONPATH and PYTHONNOUSERSITE.
-  string(REGEX REPLACE "[^:]*pip-build-env[^:]*" "" path "$ENV{PYTHONPATH}")
-  set(python ${CMAKE_COMMAND} -E env --unset=PYTHONNOUSERSITE
-             "PYTHONPATH=${PROJECT_SOURCE_DIR}/python:${path}")
-  execute_process(COMMAND ${python} ${Python_EXECUTABLE} -B -c "import torch"
-                  WORKING_DIRECTORY ${PROJECT_BINARY_DIR} RESULT_VARIABLE failed)
-  if(failed)
-    message(FATAL_ERROR "HOCKET_TORCH=ON, but ${Python_EXECUTABLE} cannot import torch. Install "
-                        "it, and build with pip, or with scikit-build-core and no isolation.")
-  endif()
+  message(FATAL_ERROR "Pass --config-settings cmake.define.HOCKET_TORCH=ON to a wheel's build.")
+elseif(HOCKET_TORCH_PATH)
+  set(python ${CMAKE_COMMAND} -E env --unset=PYTHONNOUSERSITE "PYTHONPATH=${HOCKET_TORCH_PATH}")
   set(folder ${PROJECT_BINARY_DIR}/hocket.extension)
   add_custom_target(
     hocket_torch VERBATIM DEPENDS hocket

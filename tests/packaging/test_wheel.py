@@ -11,6 +11,7 @@ import subprocess
 import sys
 import sysconfig
 import venv
+from importlib import metadata
 from pathlib import Path
 
 import job
@@ -19,6 +20,8 @@ from common import ROOT
 
 START = """import torch.distributed as dist
 dist.init_process_group("hocket", store=dist.HashStore(), rank=0, world_size=1)"""
+
+PROJECT = "cmake_minimum_required(VERSION 3.18)\nproject(sum C)\nadd_executable(sum sum.c)\n"
 
 
 def documented(page, pattern):
@@ -48,15 +51,32 @@ def build_wheel(folder):
     return wheel
 
 
+def link_c_programs(prefix):
+    """Also copies the examples out of the package, since it runs all of the manual's block."""
+    Path("sum.c").write_text(documented("README.md", r"^// sum\.c\n[^`]*"))
+    Path("CMakeLists.txt").write_text(
+        PROJECT + documented("docs/install.md", r"^find_package[^`]*")
+    )
+    commands = documented("docs/install.md", r"^package=[^`]*")
+    variables = {"PATH": f"{prefix}/bin:{os.environ['PATH']}"}
+    checked(["bash", "-ec", commands], variables)
+    for program in "./sum", "build/sum":
+        assert checked([prefix / "bin/hocket", "run", "-n", 2, program]).count("sum 2") == 2
+
+
 def test_a_wheel_from_its_build_to_its_removal(tmp_path):
     wheel = build_wheel(tmp_path)
     venv.create(prefix := tmp_path / "venv", symlinks=True)
     python, (site,) = prefix / "bin/python", prefix.glob("lib/*/site-packages")
     pip = [sys.executable, "-m", "pip", "--python", python]
-    checked([*pip, "install", "--no-index", "--no-compile", wheel])
     for package in Path(sysconfig.get_path("platlib")).iterdir():
         if not package.name.startswith(("hocket", "__pycache__")):
             (site / package.name).symlink_to(package)
+    checked([*pip, "install", "--no-index", "--no-compile", wheel])
+    (installed,) = metadata.distributions(name="hocket", path=[str(site)])
+    assert f"torch=={metadata.version('torch').partition('+')[0]}" in installed.requires
+    assert "-cp{0}{1}-cp{0}{1}-".format(*sys.version_info) in wheel.name
+    link_c_programs(prefix)
     bare = {
         "PATH": prefix / "bin",
         "HOME": tmp_path,
@@ -71,7 +91,6 @@ def test_a_wheel_from_its_build_to_its_removal(tmp_path):
     for source in list((site / "hocket").rglob("*.[hc]*")):
         if source.suffix in (".h", ".hpp", ".cpp"):
             source.unlink()
-    shutil.copytree(ROOT / "examples", "examples")
     command = documented("README.md", r"^HOCKET_REPLACE=.*\n +torchrun [^#\n]*")
     command = command.replace("torchrun", "python -m torch.distributed.run --standalone")
     text = checked(["/bin/sh", "-c", command], bare)
