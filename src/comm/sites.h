@@ -13,7 +13,11 @@
  * sites, so its probe crosses the uplinks.
  *
  * With only detected sites, barriers and small calls take the sites into account from a round
- * trip of 0.75 ms on, except for floating-point sums and products. */
+ * trip of 0.75 ms on, except for floating-point sums and products.
+ *
+ * With declared sites, 16-bit sums round once on a host, once in a site and once between sites.
+ * Barriers and calls of up to 64 KiB pay the delay between sites once or twice. RDMA,
+ * HOCKET_TUNE=off and --ranks-per-host measure no round trips. */
 #ifndef HKI_COMM_SITES_H
 #define HKI_COMM_SITES_H
 

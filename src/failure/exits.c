@@ -9,7 +9,11 @@
  * takes 0 for a clean exit and anything else for a crash. Other peers assume a crash if they have a
  * heartbeat timeout, or if a TCP connection closes. They see that close after the data in flight,
  * which can take seconds on a saturated link. A peer that sees only resets, or a local process that
- * is already reaped, cannot tell. It warns within 1 s. */
+ * is already reaped, cannot tell. It warns within 1 s.
+ *
+ * An exiting rank first delivers its data. An unfinished send or collective limits that wait to 5 s
+ * in its communicator, because its peer may hang. There is no wait if that call exceeds 64 KiB, or
+ * if the exit code is not 0. */
 #include "failure/failure.h"
 
 #include "diag/log.h"

@@ -12,7 +12,10 @@
  * HOCKET_THREADS=auto stays with one thread if the slowest link has at most 3.2 Gbit/s, or 1.2
  * with a codec or encryption. So does a process without a progress thread. A call is not split
  * under HOCKET_PACE, or if it would then use fewer of a link's streams. In Gloo's place, neither
- * are gather and scatter among three or more ranks. */
+ * are gather and scatter among three or more ranks.
+ *
+ * Each repeat of a name in HOCKET_SOCKET_IFNAME adds two threads to `auto`, so that
+ * GLOO_SOCKET_IFNAME=eth0,eth0 still gives more threads in Gloo's place. */
 #ifndef HKI_PARALLEL_H
 #define HKI_PARALLEL_H
 

@@ -5,7 +5,12 @@
  * The steps of all ranks form the checker's graph (plan/check.h), once for each chunk. Its edges
  * are what every executor keeps. Steps are done in the order of time: a CPU and each direction of a
  * host's link or a site's uplink do one thing at a time. All arithmetic is in whole numbers, so all
- * ranks that have the same rates predict the same time and can choose by it. */
+ * ranks that have the same rates predict the same time and can choose by it.
+ *
+ * Two chunks are in flight, or up to about a thousand with a high latency or sites. Between NUMA
+ * nodes and L3 groups, a message counts once for each reader, although readers that share a cache
+ * may fetch it once. The sender pays nothing for further readers, which flatters flat
+ * broadcasts. */
 #ifndef HKI_PREDICT_H
 #define HKI_PREDICT_H
 

@@ -6,7 +6,9 @@
  *   deep; exit code 2.
  * - Trace of one rank and communicator: 64 GiB; skipped with a warning.
  * - Flight record: 1 MiB; skipped with a warning.
- * - Tune file: below 1 MiB; jobs warn and leave it unchanged, and `hocket tune` exits with 2. */
+ * - Tune file: below 1 MiB; jobs warn and leave it unchanged, and `hocket tune` exits with 2.
+ *
+ * A file in another format is refused within its first 8 MiB. */
 #ifndef HOCKET_TOOL_INPUT_H
 #define HOCKET_TOOL_INPUT_H
 

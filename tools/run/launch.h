@@ -4,7 +4,14 @@
  * -n`.
  *
  * Each rank leads its own process group, so that the processes which it starts end with it. If the
- * launcher is killed, a keeper process ends these groups. */
+ * launcher is killed, a keeper process ends these groups.
+ *
+ * At the end of a job with --min-ranks, respawned ranks that still wait are terminated. An excluded
+ * rank that is stopped gets SIGKILL, so that no handler writes an outdated checkpoint. Neither
+ * counts as a failure.
+ *
+ * The launcher learns through an inherited descriptor which ranks a shrink has excluded. If a
+ * wrapper closes it, the launcher tolerates every failure. */
 #ifndef HOCKET_LAUNCH_H
 #define HOCKET_LAUNCH_H
 

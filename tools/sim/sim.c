@@ -1,5 +1,11 @@
 /* SPDX-License-Identifier: Apache-2.0
- * hocket sim: simulates one operation of very many ranks. */
+ * hocket sim: simulates one operation of very many ranks.
+ *
+ * Simplifications: on one switch without slow links or stragglers, one host stands for all, so the
+ * times are lower bounds. Senders never wait for a slot, and a chunk's steps run in list order.
+ * Chunks overlap freely, which flatters plans without stages on high-latency links. Messages have
+ * the default size limit whatever HOCKET_SLOT_BYTES says; it grows with the ranks, so a much larger
+ * job can be faster. Switches drop nothing. */
 #include "sim.h"
 
 #include <stdio.h>

@@ -7,7 +7,12 @@
  * often defines the steps. Without DDP or FSDP2, fwd+bwd begins with the first operator that
  * autograd records.
  *
- * CPU time in calls is measured during waits, and taken as wall time otherwise. */
+ * CPU time in calls is measured during waits, and taken as wall time otherwise.
+ *
+ * Lightning's gradient clipping counts as `optimizer`. A background reduction that takes the
+ * training thread's CPU counts as fwd+bwd or copies. Overlap ignores the progress thread's CPU
+ * time. `sent` includes the bytes that lossless compression saved, but the rates of links do not. A
+ * trace that has stopped early lacks the bytes sent. */
 #ifndef HOCKET_TRACE_ANALYSIS_H
 #define HOCKET_TRACE_ANALYSIS_H
 

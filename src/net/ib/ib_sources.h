@@ -15,7 +15,10 @@
  * ones can fail. A port that goes down causes a warning until the retransmissions run out.
  *
  * `hocket info rdma` and `hocket doctor` show the port that each host would choose on its own,
- * which can differ from the job's. */
+ * which can differ from the job's.
+ *
+ * Limit: InfiniBand fabrics with equal subnet prefixes and subnet manager LIDs are taken for one,
+ * so connections can fail. */
 #ifndef HKI_IB_SOURCES_H
 #define HKI_IB_SOURCES_H
 

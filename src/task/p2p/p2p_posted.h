@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Advance grants for many receives, on links with a high latency. The engine's lock is held. */
+ * Advance grants for many receives, on links with a high latency. The engine's lock is held.
+ *
+ * On such links, a message of up to 2 MiB, or rate times round trip if that is less, leaves before
+ * its receive is posted. With an eager limit, only those within it or up to 64 KiB do. A sender
+ * learns of up to 256 posted receives per peer, and blocking sends to those need no round trip. */
 #ifndef HKI_P2P_POSTED_H
 #define HKI_P2P_POSTED_H
 

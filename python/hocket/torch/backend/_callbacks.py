@@ -9,6 +9,9 @@ orders pass, and different ones raise Mismatch.
 
 Those tags differ only at the later of two swapped calls. So that the earlier one fails too, a tag
 also has the call's origin: its callback, and whether another is still to come. See HK_TOOL_ORIGINS.
+
+So a collective from a callback may match one that another rank issues from elsewhere, but only if
+that rank has no other callback pending.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the optimizations that only some ranks of a group have."""
+"""Finds the optimizations that only some ranks of a group have.
+
+A respawned rank follows its job. A group that connects several jobs only warns, since a change
+could make each job's own replicas differ. `reconfigure` compares nothing.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@
 Limit: HSDP's all_reduce overlaps, but not the reduce_scatter before it. A layer's reduction still
 blocks if the program could see its buffer. Examples are an optimizer in backward, a custom
 collective, and a gradient's `to_local()` that is kept for the next pass.
+
+Nothing overlaps if each rank has one CPU and a measured 4 Gbit/s or more in a LAN, because a
+transfer then leaves little CPU time to compute.
 """
 
 from __future__ import annotations

@@ -1,5 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Moves DDP's buckets and FSDP2's buffers into shared memory, if the program cannot see them."""
+"""Moves DDP's buckets and FSDP2's buffers into shared memory, if the program cannot see them.
+
+A few of FSDP2's buffers are kept until the group ends. Forked DataLoader workers get no copy of the
+buckets.
+"""
 
 from __future__ import annotations
 
