@@ -1,7 +1,12 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The public collectives. Each checks its arguments, describes the call, chooses an algorithm and
  * issues a task. Nothing is sent until the task is submitted. So an error before that leaves the
- * communicator and the other ranks as they were. */
+ * communicator and the other ranks as they were.
+ *
+ * Each shortcut falls back to the general path if its condition does not hold: repeated arguments
+ * here, resized plans in task/plan_cache.c, runs without a task and sending ahead in task/task.c,
+ * exec/small_step.c, and task/p2p/p2p_fast_path.c. changing_counts_test, plan_resize_test,
+ * async_test and p2p_fast_path_test cover them. */
 #include "api/check.h"
 #include "comm/link_update.h"
 #include "plan/reduction.h"

@@ -4,8 +4,8 @@
  * end, frames travel as they are. Over TCP both ends first prove that they know the key of the
  * meeting (secure/noise.h), and seal everything that they send after it.
  *
- * Proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md has the
- * handshake and its key.
+ * Proofs contain keys: allocate them by hki_map_keys. docs/internals/protocol.md gives an
+ * overview.
  *
  * The prologue is a PROVE header with only magic, version and kind. Byte 32 is 1 if a secret
  * file is used, and byte 34 is the security level of the hello. The payload is the bootstrap
@@ -20,7 +20,11 @@
  * 1 with PLAIN, and the rank starts over. Any other root answers a plaintext join with a
  * plaintext refusal.
  *
- * If identities are exchanged, the job in the key is the hash of the empty name. */
+ * If identities are exchanged, the job in the key is the hash of the empty name.
+ *
+ * The key is HMAC-SHA-256 over "hocket meeting", the job (8) and the id's random bytes (32), keyed
+ * with the secret file's SHA-256. A missing id or file counts as zeros. The listener disconnects
+ * silently if a message is invalid. */
 #ifndef HKI_STREAM_H
 #define HKI_STREAM_H
 

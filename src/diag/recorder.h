@@ -7,7 +7,10 @@
  * are sampled, and each sample stands for `weight` calls. Long waits are always measured.
  *
  * Limits: a stack of more than about 50 frames loses its middle. A faulty network path has the
- * names of its sites only if host and site together have at most 40 bytes. */
+ * names of its sites only if host and site together have at most 40 bytes.
+ *
+ * Calls reach it through hki_observe_begin and hki_observe_end. With files off the record is a
+ * memfd, which Ctrl-\ and hk_comm_dump open through /proc. */
 #ifndef HKI_RECORDER_H
 #define HKI_RECORDER_H
 

@@ -12,7 +12,14 @@
  * What belongs to a process is not in the text: a user-defined operator is "user", and hazards are
  * derived again. Any input gives either a plan whose indices are all in range, or an error that
  * names the line. The parser does not say whether the plan is right: that is the task of the
- * checker. */
+ * checker.
+ *
+ * `numa`, `l3` and `sites` list all ranks as `hosts` does (`sites` the hosts), or give one number:
+ * the consecutive members of each group. Sites count as declared unless `detected` follows. Without
+ * `hosts`, a codec takes each rank for a host. Omitted `in` and `out` lines follow from the count,
+ * or are empty for vector variants. `span` and `parts` default to the number of ranks. In-place
+ * plans are printed after rewriting. The limits are 4096 ranks, 2^20 steps, 2^16 `temp` blocks,
+ * 2^16 tokens, and 2^40 elements per block or call. */
 #ifndef HKI_TEXT_H
 #define HKI_TEXT_H
 

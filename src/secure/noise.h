@@ -4,12 +4,12 @@
  * follows. The protocol is Noise_NNpsk0_25519_ChaChaPoly_SHA256, unchanged (noiseprotocol.org,
  * revision 34). These are pure functions over bytes, without sockets.
  *
- *     dialer -> listener    hello 64 (not hidden, but proven with all that follows) | key 32 | tag
- * 16 listener -> dialer    key 32 | answer 8 | tag 16 dialer -> listener    tag 16
+ * 1. To the listener: hello 64 (the prologue: not hidden, but authenticated) | key 32 | tag 16
+ * 2. To the dialer: key 32 | answer 8 | tag 16
+ * 3. To the listener: tag 16, of an empty message under the dialer's key and nonce 0
  *
  * Message 1 shows whether the dialer knows the key, before anything is stored or computed for it
- * but a few hashes. Message 3 shows that message 1 was not a repetition. docs/internals/protocol.md
- * is the standard. */
+ * but a few hashes. Message 3 shows that message 1 was not a repetition. */
 #ifndef HKI_NOISE_H
 #define HKI_NOISE_H
 

@@ -64,7 +64,11 @@
  *
  * A striped message is a run of DATA frames with consecutive numbers and one fingerprint, the
  * first on socket 0. Their fragment field is 1, and 2 in the last. A listener may decline a
- * socket index above 0 with "wrong destination". */
+ * socket index above 0 with "wrong destination".
+ *
+ * Channels 0 and 1 carry collectives, alternately, or by size on high-latency links. Channel 2 has
+ * calls that overtake, 3 sends and receives, 4 the small messages of 0 to 3 in both directions, and
+ * 5 a worker channel on each socket. */
 #ifndef HKI_FRAME_H
 #define HKI_FRAME_H
 
