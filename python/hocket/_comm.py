@@ -25,6 +25,11 @@ docs/guides/python.md has the main rules. These cover the rarer cases:
   the ranks that need the data raise Invalid. The communicator still works, except after gather_v.
 - broadcast of a scalar returns the root's.
 - Exceptions of pickle, such as TypeError, pass through unchanged.
+
+In the _v and _object methods, timeout applies to each of their operations, and Ctrl-C aborts the
+communicator. They reserve the tags below -2**31 + 2**20.
+
+Ctrl-C in shrink, grow or admit aborts the old communicator and cancels the call.
 """
 
 from __future__ import annotations

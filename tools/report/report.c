@@ -1,5 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
- * hocket report: writes one page about a job, with a live trace if it is running. */
+ * hocket report: writes one page about a job, with a live trace if it is running.
+ *
+ * Limits: a rank stops tracing after about 40,000 events. DDP's copies count as the backward pass.
+ * Ranks that `why` cannot ask, as behind a firewall, are missing, and the page says so. */
 #include "common/output.h"
 #include "report/live.h"
 #include "trace/trace_analysis.h"

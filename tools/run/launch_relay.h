@@ -5,7 +5,10 @@
  * which repeats its ranks' requests to a server until that replies with their offers.
  *
  * Each connection carries one hki_join_message in each direction. It is always authenticated and
- * encrypted with the secret file, because an offer admits its holder to the job. */
+ * encrypted with the secret file, because an offer admits its holder to the job.
+ *
+ * A client fails when no host has a member any more. If some hosts are silent, it first waits for
+ * HOCKET_INIT_TIMEOUT. */
 #ifndef HOCKET_LAUNCH_RELAY_H
 #define HOCKET_LAUNCH_RELAY_H
 

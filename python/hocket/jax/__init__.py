@@ -2,6 +2,11 @@
 """Runs JAX's collectives between CPU devices on hocket: see docs/guides/jax.md.
 
 HOCKET_JAX=1 hocket run -n 4 -- python train.py
+
+Calls match only if they are the same instruction of functions with the same name. Main threads that
+call different functions on one group of devices get an error after about 5 seconds. A worker waits
+until the timeout instead, since a slow thread may still match its call. For `hocket why`, a process
+that exits early is late while it waits in JAX's shutdown barrier.
 """
 
 from __future__ import annotations

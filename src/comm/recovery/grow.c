@@ -6,7 +6,10 @@
  *   3. The new ranks learn the recovery state, and a barrier tells the members so. A member that
  *      fails up to here returns to the old communicator, where no new rank counts for the quorum.
  *   4. A second barrier commits. A rank that fails in it cannot know whether others have passed, so
- *      it keeps the broken communicator, and hk_comm_shrink needs a quorum of both memberships. */
+ *      it keeps the broken communicator, and hk_comm_shrink needs a quorum of both memberships.
+ *
+ * The id passes over the job's connections. With HOCKET_SECURITY=secret, the secret file keeps an
+ * eavesdropper from joining. If only new ranks without the state survive, they get HK_NO_QUORUM. */
 #include "comm/recovery/membership.h"
 
 #include "bootstrap/connect_back.h"

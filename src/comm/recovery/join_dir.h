@@ -6,7 +6,9 @@
  *   2. One member writes an offer for each locked request, and then removes the request.
  *   3. The process reads the offer once its request is gone. Without a valid one it asks again.
  * A request is therefore answered at most once, and either side may die at any point.
- * Between hosts that share no folder, their launchers relay the files. */
+ * Between hosts that share no folder, their launchers relay the files.
+ *
+ * A joining process that stalls delays the members once, by a few seconds. */
 #ifndef HKI_JOIN_DIR_H
 #define HKI_JOIN_DIR_H
 

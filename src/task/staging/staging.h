@@ -30,7 +30,9 @@
  * The pool's size does not depend on message sizes or the number of GPUs. An unpinned pool
  * causes one warning. After HK_SYSTEM, nothing was sent. HK_PEER_LOST names the rank and the
  * driver's error, and HK_TIMEOUT names, on all ranks, the one whose stream hangs. A waiting
- * thread polls the events at intervals of up to 0.5 ms. */
+ * thread polls the events at intervals of up to 0.5 ms.
+ *
+ * A failed operation waits up to 1 s for its queued copies. */
 #ifndef HKI_STAGING_H
 #define HKI_STAGING_H
 

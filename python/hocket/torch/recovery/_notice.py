@@ -6,6 +6,10 @@ accumulation or local SGD, only the steps that update or synchronize have one.
 
 If the signal also kills DataLoader workers, batches() starts new ones. If another loader fails, the
 rank leaves at once, and the others repeat the step.
+
+After a notice in the last step or before break, the program continues, to save the model. A handler
+that the program installed before the loop runs at once, but its sys.exit waits for the end of the
+step.
 """
 
 from __future__ import annotations

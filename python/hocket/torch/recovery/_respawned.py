@@ -4,6 +4,10 @@
 The running ranks are past the collectives of the program's set-up, such as DDP's constructor.
 
 The process sees the job's first size and is never rank 0. If that size is 1, it is rank 1 of 2.
+
+DDP's constructor, LocalSGD, barrier, new_group, new_subgroups and send return at once. Reductions,
+gathers and broadcasts warn, and act as if all ranks had passed this one's values.
+broadcast_object_list into None, recv, scatter, reduce_scatter and all_to_all raise Unsupported.
 """
 
 from __future__ import annotations
