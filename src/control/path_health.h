@@ -9,7 +9,10 @@
  *
  * Limits: any rank might share a link, so the larger the job, the slower a link must be to count
  * as slow. A rate limit or a short queue can count as lossy if it drops less than 5 % of the
- * packets. One that drops more can do so for its first seconds. */
+ * packets. One that drops more can do so for its first seconds.
+ *
+ * A report names one host if its links to several others are faulty, the uplink if only paths
+ * between sites are, and otherwise a pair. */
 #ifndef HKI_PATH_HEALTH_H
 #define HKI_PATH_HEALTH_H
 

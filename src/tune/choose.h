@@ -2,7 +2,10 @@
  *
  * Chooses the algorithm of a call: the forced one, the one that was measured to be the fastest, or
  * that of the first rule in a table that fits. It reads only what is equal on all ranks, so all
- * ranks choose the same. */
+ * ranks choose the same.
+ *
+ * The rules for many local ranks group them by NUMA node and L3 cache. Oversubscribed jobs, strict
+ * determinism, reduce and the scans ignore these groups. */
 #ifndef HKI_CHOOSE_H
 #define HKI_CHOOSE_H
 

@@ -8,7 +8,10 @@
  *     host0 117
  *
  * A `hocket tune` header starts the choices for one kind of machine. Link rates may be anywhere.
- * Their version is 1 unless a `hocket links` line precedes them, which 0.2 takes for a comment. */
+ * Their version is 1 unless a `hocket links` line precedes them, which 0.2 takes for a comment.
+ *
+ * A job ignores the choices if its ranks are threads, or the file is from another CPU or version or
+ * differs between ranks. */
 #ifndef HKI_TUNED_H
 #define HKI_TUNED_H
 

@@ -1,6 +1,10 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Checks what connects the hosts: reachability, link rates, sites, and unused networks and RDMA
- * ports. */
+ * ports.
+ *
+ * The bandwidth check leaves out RDMA links, and a host that is alone in its site. From a round
+ * trip of 10 ms on, a low rate is no problem by itself: TCP may still be speeding up when the probe
+ * ends. */
 #include "doctor.h"
 
 #include <string.h>

@@ -1,5 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Reports how the job is protected, what encryption costs, and why a rank was refused. */
+ * Reports how the job is protected, what encryption costs, and why a rank was refused.
+ *
+ * If large all_reduces keep a rank's threads at least half busy, doctor repeats them unencrypted,
+ * with its own test data. If that is at least 25 % faster, it gives both rates, but counts no
+ * problem. */
 #include "doctor.h"
 
 #include <string.h>

@@ -2,7 +2,9 @@
  *
  * Measures the uplink of one site after the other. It can be faster than a host's link, so several
  * hosts send at once. Each flow's size follows its own rate, so that one to a site with a slower
- * uplink does not hold up the others. */
+ * uplink does not hold up the others.
+ *
+ * There are at most 16 flows, so the rate is a lower bound if the hosts' links limit it. */
 #include "doctor.h"
 
 #include <stdlib.h>

@@ -20,7 +20,14 @@
  * - `why` calls a running rank late only if it has that rank's record. The others' records
  *   cannot show whether the rank is blocked itself.
  * - If a listening thread waits in vain, `why` blames nobody. If the main thread listens, `why`
- *   can blame its peer, or report a missing call when that destroys the group. */
+ *   can blame its peer, or report a missing call when that destroys the group.
+ *
+ * A Python rank that makes no calls records its stack four times per second. That needs no ptrace,
+ * but the GIL, so `why` says if native code holds it.
+ *
+ * From Python 3.15, the native backend does not record each call's line. A Python without the GIL
+ * records no stacks either. In a C or JAX program, a thread that is blocked in a call counts as its
+ * whole rank. */
 #ifndef HOCKET_FLIGHT_CAUSE_H
 #define HOCKET_FLIGHT_CAUSE_H
 

@@ -16,7 +16,12 @@
  *
  * A rank excludes a peer by failing their next communicator. The report is `HK_TIMEOUT` with the
  * peer as failed rank if that was stopped or late, or is outside an accepted proposal; otherwise
- * `HK_ABORTED`. The former makes a coordinator resign. */
+ * `HK_ABORTED`. The former makes a coordinator resign.
+ *
+ * The coordinator gets two timeouts to enter the shrink. Of two ranks that cannot reach each other,
+ * only one is excluded, and it may be either. Limit: a goodbye can be missed if a rank of more than
+ * 32 leaves while the others compute, and the job has neither a heartbeat timeout nor an earlier
+ * recovery. That rank then counts as failed. */
 #ifndef HKI_MEMBERS_H
 #define HKI_MEMBERS_H
 

@@ -13,7 +13,10 @@
  * - It is behind a firewall, so it cannot be dialed, and opens no other connection within 5 s.
  * - Its port accepts, but it does not answer within 10 s. A sidecar or port forwarder accepts
  *   even if nobody listens behind it, so only the peer's own answer counts. For the same reason,
- *   a rank keeps waiting for a rank 0 that starts late. */
+ *   a rank keeps waiting for a rank 0 that starts late.
+ *
+ * Limit: the receiver of a discarded message waits for the timeout if a proxy keeps its end open,
+ * and the sender is killed before it notices. */
 #ifndef HKI_TCP_REOPEN_H
 #define HKI_TCP_REOPEN_H
 
