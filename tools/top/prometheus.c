@@ -111,9 +111,8 @@ static double job_value_of(int metric, const cause *c)
         blocked += computing >= 0 ? 1 - computing : 0;
     }
     const hk_flight_events *events = &job->log->events;
-    const uint64_t start_ns = events->at->kind ? events->at->unix_ns : job->header->created_unix_ns;
     const double values[JOB_METRICS] = {[INFO] = 1,
-                                        [START] = (double)start_ns / 1e9,
+                                        [START] = (double)job->started_unix_ns / 1e9,
                                         [EXPECTED] = (double)hki_max(events->most_ranks, job->size),
                                         [PRESENT] = present,
                                         [RECOVERIES] = events->recoveries,

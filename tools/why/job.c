@@ -243,6 +243,8 @@ void flight_job_complete(flight_job *job)
     assert(job->header);                                  /* a job begins with a record */
     if (!latest) latest = (const hk_flight *)job->header; /* its first member */
     job->log = &latest->context.log;
+    const hk_flight_event *start = job->log->events.at;
+    job->started_unix_ns = start->kind ? start->unix_ns : job->header->created_unix_ns;
     job->size = job->header->ranks > job->n ? job->header->ranks : (uint32_t)job->n;
     snprintf(job->name, sizeof job->name, "%08x", (uint32_t)(id_of(latest) >> 32));
 }

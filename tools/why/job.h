@@ -27,6 +27,7 @@ typedef struct flight_job {
     char name[9];                   /* equal on all hosts, and after recoveries and joins */
     const hk_flight_log *log;       /* of the rank that knows of most recoveries */
     const hk_flight_header *header; /* of its lowest rank with a file */
+    uint64_t started_unix_ns;       /* of the job; a rank that has joined began later */
     uint64_t updated_unix_ns;       /* its last recorded activity */
     bool running;
     bool has_processes;   /* it is running, or some rank has outlived its communicators */

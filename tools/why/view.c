@@ -78,9 +78,8 @@ const char *view_age(const flight_job *job, char out[24])
 
 const char *view_title(const flight_job *job, char out[2 * HK_TOOL_TEXT])
 {
-    const hk_flight_events *events = &job->log->events; /* a rank that has joined began later */
-    const time_t started =
-        (time_t)((events->id ? events->at->unix_ns : job->header->created_unix_ns) / 1000000000);
+    const hk_flight_events *events = &job->log->events;
+    const time_t started = (time_t)(job->started_unix_ns / 1000000000);
     const size_t hosts = count_hosts(job);
     size_t known = 0;
     for (size_t i = 0; i < job->n; i++)
