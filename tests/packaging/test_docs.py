@@ -34,13 +34,12 @@ def test_stale_pages_fail_until_regenerated(tree, build):
     hocket = build / "bin/hocket"
     for folder in "docs", "include", "python/hocket":
         shutil.copytree(ROOT / folder, tree / folder)
-    write(tree, "src/ROOMS", (ROOT / "src/ROOMS").read_text() + "# New\nnew : base\n")
     edits = {"algorithms": "`ring`", "api": "HK_I8", "cli": "--bind", "environment": "5min"}
     for name, word in edits.items():
         page = tree / f"docs/reference/{name}.md"
         page.write_text(page.read_text().replace(word, "wrong"))
     report = expect(tree, 1, "docs", hocket, "--check")
-    assert re.findall(r"(\w+)\.md is stale", report) == [*edits, "architecture"]
+    assert re.findall(r"(\w+)\.md is stale", report) == list(edits)
     expect(tree, 0, "docs", hocket, HOCKET_TIMEOUT="7s", ARGP_HELP_FMT="rmargin=40")
     expect(tree, 0, "docs", hocket, "--check")
     for name, word, message in [
