@@ -149,6 +149,7 @@ target_compile_definitions(corpus_test PRIVATE "FUZZ_TARGETS=${FUZZ_TARGETS}")
 target_link_libraries(corpus_test PRIVATE fuzzed_tools)
 target_link_libraries(rates_test PRIVATE fuzzed_tools)
 target_link_libraries(doctor_security_test PRIVATE fuzzed_tools)
+target_link_libraries(doctor_verdicts_test PRIVATE fuzzed_tools)
 
 # What `make tsan` builds. A name in THREAD_TESTS without a test is an error here.
 add_custom_target(thread_tests)

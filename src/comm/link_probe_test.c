@@ -34,6 +34,8 @@ hk_status mock_collective(hk_comm *comm, hki_op op, const void *in, void *out, s
         for (size_t host = 0; host < HOSTS; host++)
             for (size_t k = 0; k < HOST_ROUNDS; k++)
                 ((uint32_t *)out)[host * ROUNDS + k] = mock.received[k][host];
+        const size_t shared = (size_t)HOSTS * ROUNDS; /* from here on, the interfaces' rates */
+        memcpy((uint32_t *)out + shared, (const uint32_t *)in + shared, HOSTS * sizeof(uint32_t));
         return HK_OK;
     }
     uint64_t *least = memcpy(out, in, count * sizeof *least);
@@ -131,11 +133,35 @@ static void test_a_slow_host_is_not_taken_for_an_uplink(void **state)
     }
 }
 
+/* Returns the rate of a host whose probe got 10 MB/s, while its interface counted these bytes. */
+static uint32_t rate_beside_traffic(uint32_t counted_bytes, uint64_t us)
+{
+    static const uint32_t received[HOST_ROUNDS][HOSTS] = {{10, 10, 10, 10, 10, 10, 10, 10}};
+    hki_layout *layout = hki_layout_new(HOSTS, (uint32_t[]){0, 1, 2, 3, 4, 5, 6, 7});
+    hk_comm comm = {.layout = layout, .routes.shape.ranks = HOSTS};
+    probe p = {.comm = &comm};
+    uint32_t rate = 0;
+    bool differ;
+    mock = (struct mock_link){.received = received};
+    note_other_traffic(&p, 10 * us, counted_bytes, us);
+    assert_int_equal(exchange_rates(&p, (timing[ROUNDS]){0}, &rate, &differ), 0);
+    hki_free(layout);
+    return rate;
+}
+
+static void test_other_traffic_counts_towards_the_rate(void **state)
+{
+    assert_int_equal(rate_beside_traffic(800000, 20000), 38); /* without headers */
+    assert_int_equal(rate_beside_traffic(250000, 20000), 10); /* too little to tell from them */
+    assert_int_equal(rate_beside_traffic(800000, ENOUGH_US - 1), 10);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_streams_are_added_while_the_rate_grows),
         cmocka_unit_test(test_one_delayed_transfer_does_not_decide),
+        cmocka_unit_test(test_other_traffic_counts_towards_the_rate),
         cmocka_unit_test(test_an_undetected_uplink_is_not_taken_for_slow_hosts),
         cmocka_unit_test(test_a_slow_host_is_not_taken_for_an_uplink)};
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -309,12 +309,25 @@ static void test_hosts_that_do_not_matter(void **state)
                             want[i].name);
 }
 
+static void test_a_slow_host_changes_the_algorithm(void **state)
+{
+    hki_layout *l = hosts_of(4, 1);
+    const hki_algo *equal = chosen(HKI_ALL_REDUCE, HKI_REMOTE, l, HK_I32, 4 << 20, false, true);
+    hki_layout_set_rates(l, (const uint32_t[]){120, 120, 120, 12});
+    l->slowest_rate = 12;
+    const hki_algo *slow = chosen(HKI_ALL_REDUCE, HKI_REMOTE, l, HK_I32, 4 << 20, false, true);
+    assert_string_not_equal(slow->name, equal->name);
+    assert_string_equal(slow->name, "hierarchical_direct");
+    hki_free(l);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_there_is_one),
         cmocka_unit_test(test_measured_values_do_not_change_the_order_of_summation),
         cmocka_unit_test(test_limits_follow_rate_and_latency),
+        cmocka_unit_test(test_a_slow_host_changes_the_algorithm),
         cmocka_unit_test(test_averages_of_halves),
         cmocka_unit_test(test_hosts),
         cmocka_unit_test(test_small_calls_go_directly_between_sites),

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The CPU use that `hocket top` shows, and which slowdown or straggler it names, from constructed
+ * The rates that `hocket top` shows, and which slowdown or straggler it names, from constructed
  * flight records. */
 #include "why/cause.h"
 
@@ -31,6 +31,30 @@ static void work_before_a_hang_does_not_count(void **state)
     assert_int_equal(cpu_percent(4, 0), 0);
     assert_int_equal(cpu_percent(4, 4), 100);
     assert_int_equal(cpu_percent(4, 8), 200);
+}
+
+/* After a slow start-up, each step of 40 ms spends 30 ms in a call of 3000 bytes. */
+static void rates_cover_only_the_last_window(void **state)
+{
+    static hk_flight record;
+    hk_flight_header *h = &record.header;
+    hk_flight_counters *from = &h->checkpoints[0];
+    from->at_ns = from->blocked_ns = from->timed_ns = 9 * SECOND_NS;
+    from->calls = from->updated_calls = from->timed_calls = from->bytes = from->sent_bytes = 7;
+    h->now = *from;
+    record.now_ns = h->now.at_ns += 2 * SECOND_NS;
+    h->now.calls += 50;
+    h->now.bytes += 150000;
+    h->now.sent_bytes += 200000;
+    h->now.blocked_ns += 3 * SECOND_NS / 2;
+    h->now.timed_calls += 25;
+    h->now.timed_ns += 3 * SECOND_NS / 4;
+    const flight_rates rates = flight_rank_rates(&(flight_rank){.record = &record});
+    assert_true(rates.calls_per_s == 25);
+    assert_true(rates.bytes_per_s == 75000);
+    assert_true(rates.sent_bytes_per_s == 100000);
+    assert_true(rates.computing == 0.25);
+    assert_true(rates.latency_s > 0.0299 && rates.latency_s < 0.0301);
 }
 
 /* Two ranks were blocked for so many percent of the last 3 s, and their link has the fault. */
@@ -128,6 +152,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_running_rank_shows_its_last_window),
         cmocka_unit_test(work_before_a_hang_does_not_count),
+        cmocka_unit_test(rates_cover_only_the_last_window),
         cmocka_unit_test(a_link_is_the_cause_unless_a_straggler_costs_more),
         cmocka_unit_test(a_rank_that_is_blocked_in_earlier_calls_is_not_late),
         cmocka_unit_test(a_record_from_before_the_wait_shows_no_straggler),
