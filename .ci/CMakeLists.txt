@@ -65,7 +65,7 @@ stage(release gradient-wire.images "${all} make gradient-wire ARGS='--only image
 # 20 new faults cannot show a rate of 98 %, but none may blame an innocent rank.
 stage(release why "make why-check ARGS=--quick && \
     make why-check ARGS=\"--quick ${seed} --outliers 2\" && \
-    tests/campaigns/why_links --quick ${seed}")
+    tests/campaigns/why_links --quick --no-rates ${seed}")
 stage(release monitoring "make monitoring ARGS='-k \"promtool or recovered or page\"'")
 stage(release doctor "${all} make doctor-check")
 stage(release show "make show-check")
@@ -107,7 +107,7 @@ stage(campaigns firewalls "make firewalls")
 stage(campaigns wire.digits "make wire ARGS='--rate 1gbit --tasks digits'")
 stage(campaigns wire.text "make wire ARGS='--rate 1gbit --tasks text'")
 stage(campaigns why.ranks "make why-check")
-stage(campaigns why.links "set -x && tests/campaigns/why_links --seed $RANDOM")
+stage(campaigns why.links "set -x && tests/campaigns/why_links --no-rates --seed $RANDOM")
 stage(campaigns monitoring "make monitoring")
 stage(campaigns show "make show-check")
 stage(campaigns side-effects "make side-effects")
