@@ -18,7 +18,7 @@ SETUP = $(if $(MORE)$(DEMO),scripts/setup $(if $(MORE),,demo),NO_INSTALL=1 scrip
 # After the first `make check` every `make` builds the tests too.
 NEED_TESTS = check check-slow check-full test-programs bless rdma-check gpu-check show-check \
 	pictures doctor-check benchmarks recovery why-check jax-check latency-check \
-	torch-differential torch-progress recovery-loops spot-hosts asan-extension
+	torch-differential torch-progress recovery-loops spot-hosts asan-extension verdicts
 TESTS = $(if $(filter $(NEED_TESTS),$(MAKECMDGOALS)),-DHOCKET_TESTS=ON)
 # CMake reads this only for a new build folder. A later change would compile everything again.
 LAUNCHER = CMAKE_C_COMPILER_LAUNCHER="$${CMAKE_C_COMPILER_LAUNCHER-$$(command -v ccache)}"
@@ -47,7 +47,7 @@ PYTEST = scripts/python $(BUILD_DIR) --pytest && tests/run_python.sh $(BUILD_DIR
 	rdma-check gpu-check doctor-check why-check test-programs clusters recovery asan-extension \
 	test-python test-setup fuzz-check recovery-loops torchft jax-check side-effects torch-versions \
 	spot-hosts latency-check gradient-wire check-slow firewalls wheel-check torch-progress \
-	frameworks monitoring
+	frameworks monitoring verdicts
 
 all: setup
 	@$(LAUNCHER) cmake -S . -B $(BUILD_DIR) -G Ninja $(TESTS) $(CMAKE_FLAGS) > $(BUILD_DIR).log 2>&1 \
@@ -121,13 +121,21 @@ benchmarks: all
 	@scripts/setup bench
 	@bench/regenerate --build $(BUILD_DIR) $(ARGS)
 
+# make verdicts [ARGS="rates traces links faults"]: what the link probe, `hocket doctor`, `top` and
+# `why` conclude from live measurements, beside the expected figures. Needs root and an idle
+# machine.
+verdicts: all test-python
+	@scripts/setup faults
+	@bench/verdicts/run $(BUILD_DIR) $(ARGS)
+
 # make ladder [LADDER_ARGS="--rounds 2 --parts rungs,overlap"]: what each way of reducing gradients
 # gives, by wall clock (docs/guides/buckets.md).
 ladder: all
 	@cmake --build $(BUILD_DIR) --target ladder
 	@bench/training/ladder --build $(BUILD_DIR) $(LADDER_ARGS)
 
-# A cluster of network namespaces with shaped links; needs root. lab-check: its checks alone.
+# A cluster of network namespaces with shaped links; needs root. lab-check: only the checks of
+# results and bytes.
 lab: all
 	@scripts/setup lab
 	@bench/collectives/lab --build $(BUILD_DIR) $(ARGS)

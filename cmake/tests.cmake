@@ -34,36 +34,28 @@ function(hocket_pytest name)
   set_tests_properties(${name} PROPERTIES SKIP_RETURN_CODE 77)
 endfunction()
 
-# Adds the tests NAME, NAME_slow and NAME_timed: the cases of these files by their markers.
-# With several SHARDS, the first two become NAME_1, NAME_slow_1 and so on.
+# Adds the tests NAME and NAME_slow: the cases of these files by their markers.
+# With several SHARDS, they become NAME_1, NAME_slow_1 and so on.
 function(hocket_pytest_tiers name)
   cmake_parse_arguments(PARSE_ARGV 1 arg "" "SHARDS;LABEL" "FILES")
   foreach(f ${arg_FILES})
-    foreach(marker slow timed)
-      file(STRINGS ${f} uses REGEX "pytest\\.mark\\.${marker}")
-      if(uses)
-        list(APPEND ${marker}_files ${f})
-      endif()
-    endforeach()
+    file(STRINGS ${f} uses REGEX "pytest\\.mark\\.slow")
+    if(uses)
+      list(APPEND slow_files ${f})
+    endif()
   endforeach()
   foreach(k RANGE 1 ${arg_SHARDS})
     if(arg_SHARDS GREATER 1)
       set(suffix _${k})
     endif()
     set(shard --shard=${k}/${arg_SHARDS})
-    hocket_pytest(${name}${suffix} ${arg_FILES} ${shard} -m "not slow and not timed")
+    hocket_pytest(${name}${suffix} ${arg_FILES} ${shard} -m "not slow")
     set_property(TEST ${name}${suffix} PROPERTY LABELS ${arg_LABEL})
     if(slow_files)
-      hocket_pytest(${name}_slow${suffix} ${slow_files} ${shard} -m "slow and not timed"
-                    CONFIGURATIONS slow full)
+      hocket_pytest(${name}_slow${suffix} ${slow_files} ${shard} -m slow CONFIGURATIONS slow full)
       set_property(TEST ${name}_slow${suffix} PROPERTY LABELS slow ${arg_LABEL})
     endif()
   endforeach()
-  if(timed_files)
-    hocket_pytest(${name}_timed ${timed_files} -m timed CONFIGURATIONS full)
-    set_tests_properties(${name}_timed PROPERTIES RUN_SERIAL ON LABELS "timed;${arg_LABEL}"
-                         ENVIRONMENT HOCKET_TEST_SAMPLE=all)
-  endif()
 endfunction()
 
 # Reports the tests that cannot be built as one skip, so that they do not vanish.

@@ -243,7 +243,7 @@ def test_a_rank_on_such_a_host_is_late_and_then_dies(build):
         assert first.wait() == 3 and re.search(r"rank 1 \(.*\) died", first.output)
 
 
-@pytest.mark.timed
+@pytest.mark.full
 @pytest.mark.parametrize("one_way", [False, True])
 @pytest.mark.parametrize("heartbeat_timeout", ["off", 5])
 @isolated
@@ -261,7 +261,7 @@ def test_idle_connections_are_reopened(one_way, heartbeat_timeout, build):
         assert ranks.wait() == [0, 0]
 
 
-@pytest.mark.timed
+@pytest.mark.full
 @isolated
 def test_a_reset_that_loses_data_is_an_error(build):
     hosts(2)
@@ -275,7 +275,7 @@ def test_a_reset_that_loses_data_is_an_error(build):
         assert ranks.wait() == [3, 3]
 
 
-@pytest.mark.timed
+@pytest.mark.full
 @isolated
 def test_a_short_outage_does_not_change_the_network(build):
     """One of the two ranks has only accepted connections before the outage."""

@@ -78,15 +78,6 @@ def test_a_narrow_terminal_drops_columns_and_cuts_none():
             assert ("pid" in header) == (columns == 200), lines
 
 
-@pytest.mark.full
-@pytest.mark.timed
-def test_rates_on_an_idle_machine():
-    for r in steady_rates():
-        assert abs(r["traffic"] - 4 / 3) < 0.1, r
-        assert abs(r["computing"] - r["sleeping"]) < 0.1, r
-        assert abs(r["latency_seconds"] * r["calls_per_second"] + r["computing"] - 1) < 0.1, r
-
-
 def test_formats():
     with Job("stop") as job:
         job.await_output()

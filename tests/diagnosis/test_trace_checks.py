@@ -2,8 +2,9 @@
 """`hocket doctor DIR` finds a planted fault for each check, and none in healthy jobs.
 
 Verdicts depend on measured times, which other processes distort. So each such case runs on a
-recorded trace of training_rank.c, and in the full tier on a new one too. With BLESS=1, a live case
-that passes replaces its recording. --rounds repeats each healthy job.
+recorded trace of training_rank.c. `make verdicts` passes --live, which runs only these cases, on
+new traces. With BLESS=1, a live case that passes replaces its recording. --rounds repeats each
+healthy job.
 """
 
 from __future__ import annotations
@@ -49,15 +50,13 @@ def live_trace(tmp_path_factory: pytest.TempPathFactory) -> Trace:
     return run
 
 
-@pytest.fixture(
-    params=["recorded", pytest.param("live", marks=[pytest.mark.full, pytest.mark.timed])]
-)
+@pytest.fixture
 def trace(request: pytest.FixtureRequest, live_trace: Trace, tmp_path: Path) -> Iterator[Trace]:
     recording = RECORDINGS / f"{request.node.originalname.removeprefix('test_')}.tar.xz"
     folders, failures = [], request.session.testsfailed
 
     def get(*arguments: str, **variables: str) -> Path:
-        if request.param == "live":
+        if request.config.getoption("live"):
             folders.append(live_trace(*arguments, **variables))
             return folders[-1]
         unpack(recording, tmp_path)
@@ -86,6 +85,7 @@ def having(checks: Checks, verdict: str) -> set[str]:
 def expect(checks: Checks, name: str, verdict: str, *patterns: str) -> None:
     check = checks[name]
     text = f"{check['measured']}\n{check['remedy']}"
+    print(f"\n{name}: {check['verdict']} {check['measured']}\n  expected: {verdict}", *patterns)
     found = check["verdict"] == verdict and all(re.search(pattern, text) for pattern in patterns)
     assert found, f"{name}: expected {verdict} with {patterns}: {json.dumps(checks, indent=1)}"
     assert verdict != "problem" or (check["remedy"] and check["speedup"] >= 1.1), check

@@ -8,6 +8,7 @@ import time
 import job
 import pytest
 from test_trace_checks import doctor, expect, trace  # noqa: F401
+from trace_files import Rank, write
 
 pytestmark = pytest.mark.unsanitized
 STEPS, BURST_S = 37, 0.06
@@ -55,25 +56,49 @@ def train(folder, ranks, model, pause_s):
     return doctor(folder)
 
 
+def train_with_bursts(folder, loader, model):
+    ranks = 2 + (list(LOADERS).index(loader) + list(MODELS).index(model)) % 3
+    stalls = LOADERS[loader]
+    return train(folder, ranks, model, lambda rank, step: BURST_S * stalls(rank, ranks, step))
+
+
+def straggler_pause_s(rank, step):
+    return BURST_S * (LOADERS["random"](rank, 3, step) + 2 * (rank == 1))
+
+
 @pytest.mark.slow
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("loader", LOADERS)
-def test_healthy_job_with_bursty_loader(loader, model, tmp_path):
-    ranks = 2 + (list(LOADERS).index(loader) + list(MODELS).index(model)) % 3
-    stalls = LOADERS[loader]
-    checks = train(tmp_path, ranks, model, lambda rank, step: BURST_S * stalls(rank, ranks, step))
-    expect(checks, "straggler", "ok", "" if loader == "all every fourth" else "take turns")
+def test_steps_are_found_with_a_bursty_loader(loader, model, tmp_path):
+    checks = train_with_bursts(tmp_path, loader, model)
     expect(checks, "bucket-size", checks["bucket-size"]["verdict"], f" in {MODELS[model][2]} all_")
 
 
-@pytest.mark.full(after=1)
-@pytest.mark.parametrize("model", MODELS)
-def test_straggler_among_bursty_loaders(model, tmp_path):
-    def pause_s(rank, step):
-        return BURST_S * (LOADERS["random"](rank, 3, step) + 2 * (rank == 1))
+def constructed(folder, size, pause_s):
+    """Returns the checks of a written trace, whose steps end with an all_reduce of 2 ms."""
+    ranks, now_ms = [Rank() for _ in range(size)], 0
+    for step in range(STEPS):
+        entries = [now_ms + 20 + round(1000 * pause_s(rank, step)) for rank in range(size)]
+        now_ms = max(entries) + 2
+        for rank, entry in zip(ranks, entries):
+            rank.operation("all_reduce", entry, now_ms, size=1 << 20)
+    write(folder / "trace", ranks, now_ms)
+    return doctor(folder / "trace")
 
-    expect(train(tmp_path, 3, model, pause_s), "straggler", "problem", "give rank 1")
+
+@pytest.mark.parametrize("size", [2, 3, 4])
+@pytest.mark.parametrize("loader", LOADERS)
+def test_a_bursty_loader_is_no_straggler(loader, size, tmp_path):
+    stalls = LOADERS[loader]
+    checks = constructed(tmp_path, size, lambda rank, step: BURST_S * stalls(rank, size, step))
+    # Only pauses separate these steps, so doctor takes six staggered ones of two ranks for one.
+    has_turns = loader != "all every fourth" and (loader, size) != ("staggered", 2)
+    expect(checks, "straggler", "ok", "take turns" * has_turns)
+
+
+def test_straggler_among_bursty_loaders(tmp_path):
+    expect(constructed(tmp_path, 3, straggler_pause_s), "straggler", "problem", "give rank 1")
 
 
 @pytest.fixture

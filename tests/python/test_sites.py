@@ -147,16 +147,6 @@ def test_each_byte_crosses_an_uplink_once(layout, placement, way, threads):
     output_of(variables_of(layout, way), work, placement, True, **variables)
 
 
-@pytest.mark.timed
-@pytest.mark.parametrize("way", ["auto", "unset"])
-@isolated
-def test_a_gap_in_the_round_trips_shows_the_sites(way):
-    """latency_test.c tests the rule on constructed round trips."""
-    create("ababba", round_trip_ms=20)
-    work = lambda comm: check_crossings(comm, 2, sums=way == "auto")  # noqa: E731
-    output_of(variables_of("ababba", way), work, emulated=True)
-
-
 @pytest.mark.slow
 @isolated
 def test_subgroups_and_recovery_keep_the_sites():

@@ -3,6 +3,7 @@
 
 import os
 import signal
+import time
 
 import job
 import pytest
@@ -117,12 +118,20 @@ def test_a_silent_host_is_excluded_and_comes_back(build):
         assert len(spot.models) == 1 and "NoQuorum" in spot.launchers[0].output
 
 
-@pytest.mark.timed
-@isolated
-def test_a_silent_site_with_the_lowest_ranks_is_excluded_within_30_s(build):
+def exclude_silent_site(build, timeout_s, **variables):
+    """Cuts off the three lowest of seven ranks. Returns the seconds until the others continue."""
     hosts(7)
-    with SpotJob(build) as spot:
+    with SpotJob(build, **variables) as spot:
         spot.begin(7)
         for host in range(3):
             testbed.cut(host)
-        job.wait_until(lambda: len(spot.members()) == 4, timeout_s=30, interval_s=0.1)
+        begin = time.monotonic()
+        job.wait_until(lambda: len(spot.members()) == 4, timeout_s=timeout_s, interval_s=0.1)
+        return time.monotonic() - begin
+
+
+@pytest.mark.full
+@isolated
+def test_the_timeouts_of_a_silent_site_run_together(build):
+    """This takes two heartbeat timeouts. Waiting for each coordinator in turn would take four."""
+    exclude_silent_site(build, 75, HOCKET_HEARTBEAT_TIMEOUT=20)
