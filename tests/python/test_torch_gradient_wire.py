@@ -30,6 +30,7 @@ from torch.distributed.device_mesh import init_device_mesh  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 
 import hocket.torch  # noqa: E402
+from hocket.torch.training import _gradient_wire  # noqa: E402
 
 BACKEND = os.environ.get("HOCKET_TORCH_BACKEND", "native")
 # No size is a multiple of a block, and neighbors differ greatly in magnitude.
@@ -428,6 +429,18 @@ def test_the_variable_alone_suffices_for_a_notice() -> None:
     variables = {"HOCKET_GRADIENT_WIRE": "int8", "GLOO_SOCKET_IFNAME": "lo"}
     done = job.run([sys.executable, "-c", program], variables)
     assert done.returncode == 0 and done.stdout.count("has compressed nothing, because") == 1
+
+
+def test_a_new_rank_0_does_not_deny_the_compression(tmp_path: Path, capfd: Any) -> None:
+    def body(rank: int) -> None:
+        check(backward(DDP(Given())), "int8")
+        stop()
+        start(1 - rank, 2, str(tmp_path / "again"), "hocket", BACKEND)
+        _gradient_wire._report_if_unused(None)  # a forked rank runs no exit handlers
+
+    launch(tmp_path, body)
+    (notice,) = notices(capfd)
+    assert "compresses the gradients" in notice
 
 
 def test_it_is_off_by_default(tmp_path: Path) -> None:

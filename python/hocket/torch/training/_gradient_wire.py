@@ -58,8 +58,8 @@ _hooks = WeakTable()  # by reducer
 
 def _say(text: str) -> None:
     if _reporting_pid == os.getpid() and text not in _reported:
-        _reported.add(text)
         report(f"{VARIABLE}={_setting} {text}")
+    _reported.add(text)  # on all ranks, since a recovery can make any of them rank 0
 
 
 def _say_lossy(what: str, form: str) -> None:
