@@ -355,9 +355,9 @@ static void list_factored_steps(const trace_job *job, const trace_rank *rank, tr
             s->sample[s->regular++] = (trace_step){before + 1, (size_t)(last - before)};
     }
     free(events);
+    const double whole = (double)(s->regular * rank->training.counters[COUNTER_PARAMETER_BYTES]);
     s->is_factored = is_encoded && s->regular >= TRACE_MIN_STEPS &&
-                     2 * bytes <
-                         (double)(s->regular * rank->training.counters[COUNTER_PARAMETER_BYTES]);
+                     (job->is_low_rank || 2 * bytes < whole);
     if (!s->is_factored) {
         free(s->sample);
         s->sample = NULL;
@@ -391,7 +391,9 @@ const char *trace_steps_find(const trace_job *job, const trace_analysis *analysi
                                        : "the trace has no collectives of several ranks";
     const trace_rank *rank = &analysis->ranks[job->files[s->collectives->uses->file].owner];
     find_waits(s, &rank->exposed);
-    if (trace_is_ddp(&rank->training, rank)) list_factored_steps(job, rank, s);
+    if (trace_is_ddp(&rank->training, rank) ||
+        (job->is_low_rank && rank->training.phases[PHASE_FSDP_REDUCE].operation_bytes <= 0))
+        list_factored_steps(job, rank, s);
     if (s->is_factored) return s->step_ns > 0 ? NULL : "the steps take no time";
     const size_t capacity = s->ncollectives + 1;
     trace_search search = {.steps = s,

@@ -118,6 +118,7 @@ static void record_trace(const flight_job *job, trace_job *trace, trace_analysis
                         "has begun, or there is no room beside the flight records.");
     } else {
         trace_join(trace, &(trace_options){.folder = job->name, .job = 1});
+        trace->is_low_rank = strcasestr(job->log->settings, "HOCKET_GRADIENT_WIRE=lowrank");
         trace_analyze(trace, a);
         if (a->straggler != TRACE_NO_PEER)
             say_line(line, job, live, trace->owners[a->straggler].key);

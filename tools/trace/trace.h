@@ -64,6 +64,7 @@ typedef struct trace_job {
     uint64_t doubt_ns;   /* the largest of the clocks */
     bool has_untied_clock;
     bool is_live; /* it began in the middle of the job, and not at one moment on all ranks */
+    bool is_low_rank; /* by the job's settings, since a live trace lacks the model's size */
     uint64_t dropped;
     size_t partial;      /* files without an end */
     const char *stopped; /* says why a rank's trace has stopped early; NULL: none has */
