@@ -23,7 +23,9 @@ groups:
       - alert: HocketJobHangs
         expr: >
           max by (job_id, job_name) (
-            job_id:hocket_job_state:current{state="stalled"} or hocket_rank_wait_seconds > 600)
+            job_id:hocket_job_state:current{state="stalled"} or hocket_rank_wait_seconds > 600
+            or (hocket_job_state{state="starting"} == 1
+              and on (instance, job_id) time() - hocket_job_start_time_seconds > 600))
         for: 20s
         annotations:
           summary: "{{ $labels.job_name }} hangs: see `hocket why {{ $labels.job_id }}`."

@@ -2,6 +2,7 @@
  * Reads the flight records of a folder, and lets bindings add to that of this process. */
 #include "base/wire.h"
 #include "comm/comm.h"
+#include "diag/job_log.h"
 #include "diag/tag_names.h"
 #include "inspect/peer_records.h"
 #include "inspect/tool_monitor.h"
@@ -101,6 +102,32 @@ HK_API void hk_tool_flight_versions(const char *text)
     hk_flight_log *log = &e->recorder.record->context.log;
     hki_writer out = {log->versions, sizeof log->versions, strlen(log->versions)};
     if (!strstr(log->versions, text)) hki_append(&out, ", %s", text);
+    hki_monitor_unlock(e);
+}
+
+HK_API size_t hk_tool_flight_stop(const char *text, void *saved, size_t capacity)
+{
+    hki_engine *e = capacity < sizeof(hk_flight_events) ? NULL : hki_monitor_lock();
+    if (!e) return 0;
+    const hk_flight_events *events = &e->recorder.record->context.log.events;
+    hki_job_log_keep_id(e->recorder.record);
+    hki_job_log_add(e->recorder.record, HK_FLIGHT_STOP, events->recoveries, 0, "%s", text);
+    memcpy(saved, events, sizeof *events);
+    hki_monitor_unlock(e);
+    return sizeof *events;
+}
+
+HK_API void hk_tool_flight_resume(const char *text, const void *saved, size_t bytes)
+{
+    hki_engine *e = bytes != sizeof(hk_flight_events) ? NULL : hki_monitor_lock();
+    if (!e) return;
+    hk_flight_events *events = &e->recorder.record->context.log.events;
+    const hk_flight_event start = events->at[0];
+    const uint32_t ranks = events->most_ranks;
+    memcpy(events, saved, bytes);
+    events->most_ranks = hki_max(events->most_ranks, ranks);
+    hki_job_log_add(e->recorder.record, HK_FLIGHT_RECOVERY, ++events->recoveries, 0, "%s, %s",
+                    start.text, text);
     hki_monitor_unlock(e);
 }
 

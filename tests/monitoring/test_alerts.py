@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 
 import job
+import pytest
 import testbed
 from isolation import PROGRAMS, block, hosts, isolated
 
@@ -115,6 +116,21 @@ def training(steps=10**6, pauses="none"):
 
 def test_promtool_accepts_the_rules():
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
+
+
+@pytest.mark.parametrize(("minutes", "count"), [(9, 0), (11, 1)])
+def test_promtool_finds_a_start_that_never_ends(minutes, count, tmp_path):
+    labels = 'instance="a",job_id="1",job_name="n"'
+    series = {f'hocket_job_state{{{labels},state="starting"}}': "1x20"}
+    series[f"hocket_job_start_time_seconds{{{labels}}}"] = "0x20"
+    firing = {"expr": 'count(ALERTS{alertname="HocketJobHangs"}) or vector(0)'}
+    firing |= {"eval_time": f"{minutes}m", "exp_samples": [{"value": count}]}
+    test = {"interval": "1m", "promql_expr_test": [firing]}
+    test["input_series"] = [{"series": name, "values": values} for name, values in series.items()]
+    (file := tmp_path / "test.yml").write_text(
+        json.dumps({"rule_files": [str(RULES)], "tests": [test]})
+    )
+    subprocess.run(["promtool", "test", "rules", file], check=True)
 
 
 @isolated

@@ -4,8 +4,11 @@
 from __future__ import annotations
 
 import itertools
+import json
 import os
+import re
 import signal
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +35,7 @@ class SimpleRun(Run):
 
 
 def _train(rank: int, size: int, place: str, number: int) -> Any:
-    ranks.start(rank, size, place)
+    ranks.start(rank, size, f"{place}{size}")
     model = DistributedDataParallel(nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2)))
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
     run = SimpleRun(os.path.dirname(place), model.module, None)
@@ -56,6 +59,31 @@ def test_one_survivor_saves_the_last_whole_step(number: int, step: int, tmp_path
     assert codes == [None if number == signal.SIGKILL else 75, 75, 75]
     (file,) = tmp_path.glob("*.pt")
     assert file.name == f"{step}.pt" and torch.load(file)["1.num_batches_tracked"] == step
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize(
+    ("number", "cause"),
+    [(signal.SIGKILL, r"rank 0 \(.*\) died"), (signal.SIGTERM, "aborted by rank 0 .*SIGTERM")],
+)
+def test_a_restart_continues_the_history(number, cause, tmp_path, build, monkeypatch) -> None:
+    monkeypatch.setenv("HOCKET_FLIGHT_RECORDER", str(tmp_path))
+
+    def hocket(*arguments: str) -> str:
+        return subprocess.check_output([build / "bin/hocket", *arguments], text=True)
+
+    ranks.run(3, tmp_path, _train, number, lost=(0,))
+    (first,) = json.loads(hocket("why", "--json"))["jobs"]
+    assert re.match(f"The ranks have stopped for a restart: {cause}", first["summary"])
+    assert first["state"] == "failed" and not first["culprits"]
+
+    assert ranks.run(2, tmp_path, _train, signal.SIGTERM) == [75, 75]
+    (second,) = json.loads(hocket("why", "--list", "--json"))["jobs"]
+    assert second["job"] == first["job"] and " aborted" in second["summary"]
+    stop = ["failure", "recovery", "stop"]
+    assert [e["event"] for e in second["history"]] == ["start", *stop, "recovery", *stop, "end"]
+    assert re.match("2 ranks on 1 host, restarted at step [34]", second["history"][4]["text"])
+    assert re.findall(r"ranks_expected\{.*\} (.*)", hocket("top", "--prometheus")) == ["3"]
 
 
 def _start_sharded(rank: int, size: int, place: str) -> None:

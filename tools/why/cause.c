@@ -190,6 +190,13 @@ static void add_earlier_hang(cause *c)
 
 void cause_find(cause *c, flight_job *job)
 {
+    const char *failure = cause_of_restart(job);
+    if (failure) {
+        *c = new_cause(job);
+        c->text = failure;
+        c->finding = FOUND_RESTART;
+        return cause_describe(c);
+    }
     if (job->is_finished) {
         *c = new_cause(job);
         c->number = flight_end_code(job->header->end);

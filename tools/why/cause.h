@@ -58,6 +58,7 @@ typedef enum cause_finding {
     FOUND_STILL_RUNNING,
     FOUND_FINISHED,
     FOUND_LATE_EXIT_CODE,
+    FOUND_RESTART,
     FOUND_INTERRUPTED,
     FOUND_TERMINATED,
     FOUND_FIRST_EXIT,
@@ -153,6 +154,9 @@ bool cause_from_first_end(cause *, bool only_killed);
 bool cause_from_exit_order(cause *);
 /* Explains an ended job whose first death is known, but may be no crash. It blames nobody. */
 bool cause_from_termination(cause *);
+/* Returns the failure after which the ranks have exited for a restart, or NULL if they have not.
+ * It is empty if none is known. */
+const char *cause_of_restart(const flight_job *);
 /* Returns whether Python ranks have ended as they do when they handle a signal: no error has
  * reached the program, and all have exited alike, or were killed by the rank that started them. */
 bool cause_is_shutdown(const cause *);

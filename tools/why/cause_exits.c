@@ -242,6 +242,18 @@ bool cause_from_exit_order(cause *c)
     return true;
 }
 
+const char *cause_of_restart(const flight_job *job)
+{
+    const hk_flight_event *events = job->log->events.at, *last = events;
+    const char *failure = "";
+    for (const hk_flight_event *e = events; e < events + HK_FLIGHT_EVENTS && e->kind; e++) {
+        if (last->kind == HK_FLIGHT_STOP) failure = "";
+        if (e->kind == HK_FLIGHT_FAILURE && !*failure) failure = e->text;
+        last = e;
+    }
+    return job->running || last->kind != HK_FLIGHT_STOP ? NULL : failure;
+}
+
 bool cause_from_termination(cause *c)
 {
     for (const flight_rank *r = c->job->ranks; r < c->job->ranks + c->job->n; r++) {

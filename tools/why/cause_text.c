@@ -29,6 +29,9 @@ static const struct {
     [FOUND_FINISHED] = {CAUSE_NONE, "The ranks on this host have finished their calls.", NULL},
     [FOUND_LATE_EXIT_CODE] = {CAUSE_DIED, "$who exited with code $number after its last call.",
                               "See its output."},
+    [FOUND_RESTART] = {CAUSE_OTHER, "The ranks have stopped for a restart$trigger.",
+                       "They resume when their launcher starts them again. If it does not, see its "
+                       "output."},
     [FOUND_IDLE] = {CAUSE_NONE, "No rank is blocked, and the last call was $text$time ago.",
                     "The ranks compute, or wait outside hocket, such as for a file system."},
     [FOUND_SLOW_CALL] =
@@ -274,6 +277,9 @@ static void say_fact(const cause *c, char *text, const char *name)
     if (IS("status") && c->number < 0)
         cause_say(text, ", with exit code %d", flight_end_code(c->number));
     if (IS("exception") && *c->text) expand(c, text, ", after $text");
+    if (IS("trigger") && *c->text) /* without who has noticed it */
+        cause_say(text, ": %.*s%s", (int)strcspn(c->text, ";"), c->text,
+                  strstr(c->text, "aborted") == c->text ? ", as on SIGTERM" : "");
     if (IS("text")) say_text(c, text);
     if (IS("reason") && strstr(c->text, "died") == c->text)
         cause_say(text, "%s", c->text + strlen("died"));

@@ -11,7 +11,7 @@
 const char *const job_state_names[JOB_STATES] = {"starting", "running",     "stalled",
                                                  "failed",   "interrupted", "finished"};
 static const char *const kind_names[] = {"",         "start", "stall", "failure",
-                                         "recovery", "join",  "end"};
+                                         "recovery", "join",  "stop",  "end"};
 
 /* Returns whether a late rank is at work, as on a checkpoint or an evaluation. */
 static bool is_working(const cause *c)

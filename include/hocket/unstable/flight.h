@@ -37,6 +37,12 @@ HK_API void hk_tool_flight_exit(int code);
 HK_API void hk_tool_flight_exception(const char *text);
 /* Adds the versions of a runtime or framework to the record, unless it has them. */
 HK_API void hk_tool_flight_versions(const char *text);
+/* Logs that the ranks exit for a restart, and copies the job's id and history to `saved`. Returns
+ * their size, or 0 if there is no job or they do not fit. */
+HK_API size_t hk_tool_flight_stop(const char *text, void *saved, size_t capacity);
+/* Makes this job the continuation of one that has stopped. All its ranks must call it alike. Data
+ * of another size is ignored. */
+HK_API void hk_tool_flight_resume(const char *text, const void *saved, size_t bytes);
 /* Records the message of an exception, which that function or hk_fail gets only up to "...". */
 HK_API void hk_tool_flight_message(const char *text);
 

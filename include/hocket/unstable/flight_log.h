@@ -14,7 +14,8 @@ typedef enum hk_flight_event_kind {
     HK_FLIGHT_FAILURE,
     HK_FLIGHT_RECOVERY,
     HK_FLIGHT_JOIN,
-    HK_FLIGHT_END /* only readers add it */
+    HK_FLIGHT_STOP, /* the ranks exit, for their launcher to restart them */
+    HK_FLIGHT_END   /* only readers add it */
 } hk_flight_event_kind;
 
 typedef struct hk_flight_event {
@@ -24,7 +25,7 @@ typedef struct hk_flight_event {
     char text[120];
 } hk_flight_event;
 
-/* The part that ranks which join get from the members. */
+/* The part that ranks which join, or are restarted, get from the members. */
 typedef struct hk_flight_events {
     uint64_t id; /* hk_flight_header.job before the first shrink or grow; 0: there was none */
     uint32_t recoveries, most_ranks;

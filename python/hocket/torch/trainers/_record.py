@@ -125,6 +125,18 @@ class Record:
         if previous and previous.path != checkpoint.path:
             _remove_if_temporary(previous)
 
+    def save_history(self, history: bytes) -> None:
+        write_whole(self.folder / "history", lambda path: path.write_bytes(history))
+
+    def take_history(self) -> bytes | None:
+        """Only one restart may continue it, or the records of two would look like one job's."""
+        try:
+            history = (file := self.folder / "history").read_bytes()
+        except FileNotFoundError:
+            return None
+        file.unlink()
+        return history
+
     def remove_at_exit(self) -> None:
         """Until then the script may fail, and its restart must not train again."""
         _finished.append(self)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import ctypes
 import os
 import sys
 from collections.abc import Sequence
@@ -23,6 +24,7 @@ import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
 from ... import _errors, _recovery
+from ..._library import library
 from .._errors import Unsupported
 from ..backend._group import abort_all_groups, backend_of
 from ..recovery import _default_group, _random_state
@@ -34,6 +36,7 @@ from ._record import Checkpoint, Record
 _EXIT_CODE = os.EX_TEMPFAIL
 _FAILURES = (_errors.PeerLost, _errors.Timeout, _errors.Aborted)
 _MAX_BUFFER_ELEMENTS = 1 << 16  # of running statistics, which a forward pass changes
+_HISTORY_BYTES = 1 << 13  # more than the library needs
 _SHARDED = {"DTensor", "ShardedTensor", "FullyShardedDataParallel", "ZeroRedundancyOptimizer"}
 
 
@@ -122,6 +125,9 @@ class Run:
                     f"rank {rank} does not see rank 0's {self.record.folder}: put the output "
                     "folder on a shared file system, and set one HOCKET_JOB if the commands differ"
                 )
+        if history := self._gather(self.record.take_history() if self.rank == 0 else None)[0]:
+            text = f"restarted at step {self.record.resumed.step if self.record.resumed else 0}"
+            library().free.hk_tool_flight_resume(text.encode(), history, len(history))
         for optimizer in optimizers:
             if isinstance(optimizer, torch.optim.Optimizer):
                 self._hooks.enter_context(optimizer.register_step_post_hook(self._note_update))
@@ -219,11 +225,21 @@ class Run:
                     self._write(is_writer)
                 self.barrier()  # if the writer dies, another rank takes over
                 break
+        newest = self.record.newest()
         if is_writer:
-            newest = self.record.newest()
             where = f"step {newest.step} from {newest.path}" if newest else "its start"
             self._say(f"a restart resumes the run at {where}")
+        if self.ranks > 1:
+            self._log_stop(newest, is_writer)
         raise SystemExit(_EXIT_CODE)
+
+    def _log_stop(self, newest: Checkpoint | None, is_writer: bool) -> None:
+        """The restarted ranks keep the job's id and history, so its alerts see a recovery."""
+        text = f"with a checkpoint of step {newest.step}" if newest else "without a checkpoint"
+        history = ctypes.create_string_buffer(_HISTORY_BYTES)
+        size = library().free.hk_tool_flight_stop(text.encode(), history, len(history))
+        if is_writer:
+            self.record.save_history(history.raw[:size])
 
     def _agree(self) -> tuple[int | None, bool]:
         """Returns the newest step, if there is one to save, and whether this rank saves it."""
