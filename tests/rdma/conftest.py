@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """The options that tests/rdma/check passes on, and the hosts that they describe."""
 
+import os
 import platform
+import secrets
 import shlex
 
 import pytest
@@ -27,7 +29,7 @@ def pytest_collection_modifyitems(config, items):
 
 @pytest.fixture(scope="session")
 def cluster(pytestconfig, build):
-    """Also describes the hosts."""
+    """Also describes the hosts, and gives them one secret: they may share no home folder."""
     option = pytestconfig.option
     second = Host(tuple(shlex.split(option.remote))) if option.remote else Host()
     cluster = Cluster((Host(), second), option.address or "127.0.0.1", build)
@@ -35,7 +37,12 @@ def cluster(pytestconfig, build):
     where = "two hosts" if option.remote else "one host, by loopback"
     print(f"\nRDMA check on {'Soft-RoCE in two emulated hosts' if option.in_vm else where}")
     print(f"Linux {platform.release()}, {platform.machine()}")
+    file = os.environ["HOCKET_SECRET_FILE"] = f"/tmp/hocket-rdma-{secrets.token_hex(8)}"
+    write_secret = f"umask 077 && set -C && echo {secrets.token_hex(32)} > {file}"
     for host in cluster.machines:
+        host.run(write_secret).expect()
         facts = f"{hocket} info | head -n 3; echo ulimit -l $(ulimit -l); {hocket} info rdma"
         print(host.run(f"{facts}; grep -sH . /sys/class/infiniband/*/fw_ver").output, flush=True)
-    return cluster
+    yield cluster
+    for host in cluster.machines:
+        host.run(f"rm {file}")
