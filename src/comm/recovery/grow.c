@@ -242,7 +242,7 @@ hk_status hki_comm_grow(hk_comm *comm, uint32_t ranks, const hk_id *given, uint3
     if (status && g.next) abandon(&g, was_decided);
     if (status && comm && was_decided && !hk_breaks(status)) status = HK_ABORTED;
     if (g.next) hki_comm_abort_with(g.next, NULL);
-    if (g.was_job) record_as_job(g.next ? g.next : comm);
+    if (comm && g.was_job) record_as_job(g.next ? g.next : comm);
     hki_free(g.words);
     *out = g.next;
     return status ? hki_error(NULL, status, "rank %u: hk_comm_grow: %s", rank, g.error) : HK_OK;

@@ -16,12 +16,7 @@
  * fingerprint.
  *
  * A rank takes every message from a peer with which it has an unfinished task, so an unexpected
- * message never blocks another. Credits bound the payload that it stores for them.
- *
- * Under HK_SCOPE_PEER, a send over TCP finishes only when its last byte has left the host. After a
- * lost message, its two ends count as gone only for each other's sends and receives. If a rank dies
- * during a large send but has finished a later one with that tag, the first receive fails and the
- * second gets the later message. */
+ * message never blocks another. Credits bound the payload that it stores for them. */
 #ifndef HKI_P2P_H
 #define HKI_P2P_H
 

@@ -18,7 +18,12 @@
  * the announcement in both modes. A long one would delay a later message that is needed first.
  *
  * A rank polls only the peers with which it has an unfinished operation. Messages that stay in
- * the FIFO until their receive is posted need no second copy. */
+ * the FIFO until their receive is posted need no second copy.
+ *
+ * Under HK_SCOPE_PEER, a send over TCP finishes only when its last byte has left the host. After a
+ * lost message, its two ends count as gone only for each other's sends and receives. If a rank dies
+ * during a large send but has finished a later one with that tag, the first receive fails and the
+ * second gets the later message. */
 #ifndef HKI_SEND_RECV_H
 #define HKI_SEND_RECV_H
 
