@@ -97,10 +97,11 @@ comm.barrier()
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_program_ends_well_and_leaves_no_record(python, program):
+def test_a_program_ends_well_and_leaves_only_its_history(python, program):
     with Job() as job:
         start(job, python, "-c", PROLOGUE + PROGRAMS[program])
-        assert job.wait() == [0, 0] and not list(job.folder.glob("records*/*"))
+        assert job.wait() == [0, 0]
+        assert [file.suffix for file in job.folder.glob("records*/*")] == [".hkdone"] * 2
 
 
 @pytest.mark.parametrize("arguments", ["job.py", "-m job"])
