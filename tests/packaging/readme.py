@@ -24,6 +24,7 @@ ROOT = Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
 # These need more than BUILD has: see make clusters, jax-check, gpu-check, rdma-check and torchft.
 TESTED_ELSEWHERE = {"kubernetes", "mpi", "ray", "slurm", "jax", "gpu", "rdma", "torchft"}
+TESTED_ELSEWHERE |= {"monitoring", "spot-hosts"}  # by the targets of those names
 NEEDS_OTHER_SOFTWARE = {"beside-nccl"}  # its last section says what has run
 
 
