@@ -13,7 +13,7 @@ quietly() { "$@" > "$work/log" 2>&1 || { fail "$*: $(tail -n 12 "$work/log")"; r
 quietly cmake --install "$build" --prefix "$work/first" || exit 1
 mv "$work/first" "$work/moved prefix" # found relative to itself, blanks included
 prefix="$work/moved prefix"
-for f in include/hocket/{hocket,train,unstable/plan}.h bin/hocket; do
+for f in include/hocket/{hocket,train,unstable/status}.h bin/hocket; do
     [ -e "$prefix/$f" ] || fail "not installed: $f"
 done
 library=$(find "$prefix" -name libhocket.so)
