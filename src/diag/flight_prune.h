@@ -9,8 +9,8 @@
  *
  * A record must leave 64 MiB of its file system free, or a tenth if that is less.
  *
- * A rank that finds no such room in /dev/shm tries /tmp, and then runs without a file. Of jobs that
- * ended well, the last 8 are kept. */
+ * A rank that lacks that free space in /dev/shm tries /tmp, and then runs without a file. Of jobs
+ * that ended well, the last 8 are kept. */
 #ifndef HKI_FLIGHT_PRUNE_H
 #define HKI_FLIGHT_PRUNE_H
 
