@@ -43,8 +43,8 @@ void hki_peer_block_put(hki_engine *e, hki_peers *b)
         hki_free(b);
     }
     if (origin->copies || atomic_load(&origin->users)) return;
+    hki_engine_forget_job(e, origin->job); /* may still read frames that update the file */
     hki_flight_file_close(origin->peer_file);
-    hki_engine_forget_job(e, origin->job);
     hki_free(origin->tuned);
     hki_free(origin->hop_ns);
     hki_free(origin);
