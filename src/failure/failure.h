@@ -81,6 +81,8 @@ hk_flight_peer hki_flight_peer_of(const hki_routes *, uint32_t rank, hk_flight_s
 void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
 /* Records why it broke, before its tasks fail. */
 void hki_failure_record(const hki_failure *, hki_tasks *);
+/* Only adds it to the job's history. */
+void hki_failure_log(const hki_failure *, hki_tasks *);
 
 /* ---- group_names.c */
 /* Names the group at the end of a message, if it has a name. */

@@ -72,6 +72,14 @@ static bool ends_listener(const hki_failure *f, const hki_tasks *tasks)
            wait->waiter != (uint32_t)tasks->engine->recorder.record->header.pid;
 }
 
+void hki_failure_log(const hki_failure *f, hki_tasks *tasks)
+{
+    hki_flight_record *record = tasks->engine->recorder.record;
+    const char *prefix_end = strstr(f->text, ": "); /* "rank 2: ", which only names the writer */
+    hki_job_log_add(record, HK_FLIGHT_FAILURE, record->context.log.events.recoveries, 0, "%s",
+                    prefix_end ? prefix_end + 2 : f->text);
+}
+
 void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
 {
     const hki_failure_report *report = &f->report;
@@ -112,8 +120,5 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
     const size_t rest = offsetof(hk_flight_failure, comm);
     memcpy((char *)&header->failure + rest, (char *)&out + rest, sizeof out - rest);
     __atomic_store_n(&header->failure.status, report->status, __ATOMIC_RELEASE);
-    hki_flight_record *record = tasks->engine->recorder.record;
-    const char *prefix_end = strstr(f->text, ": "); /* "rank 2: ", which only names the writer */
-    hki_job_log_add(record, HK_FLIGHT_FAILURE, record->context.log.events.recoveries, 0, "%s",
-                    prefix_end ? prefix_end + 2 : f->text);
+    hki_failure_log(f, tasks);
 }

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import signal
+import sys
 import time
 
 import job
@@ -168,6 +169,14 @@ def test_a_recovered_job_that_finishes_has_not_failed():
         found = metrics(ranks)
         assert (found["state"], found["recoveries_total"]) == (["finished"], "1")
         assert (found["ranks_expected"], found["ranks_present"]) == ("3", "0")
+
+
+def test_an_abort_between_calls_precedes_its_recovery():
+    program = "import hocket; c = hocket.init(); c.barrier(); c.abort(); c.shrink()[0].destroy()"
+    with Job() as ranks:
+        command = [HOCKET, "run", "-n", 1, "--", sys.executable, "-c", program]
+        assert ranks.start(command, ranks.environment()).wait() == 0
+        assert events(ranks.ask("why")) == ["start", "failure", "recovery", "end"]
 
 
 def test_only_the_last_finished_jobs_stay():

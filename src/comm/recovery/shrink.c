@@ -402,8 +402,12 @@ hk_status hki_comm_shrink(hk_comm *comm, uint64_t step, hk_comm **out, hk_agreem
         s.m->state.step = step;
         s.m->state.stateless = s.m->joined && !step;
         /* From now on an abort cancels this call. Others can react as soon as it breaks. */
-        atomic_store(&comm->tasks.aborted, false);
+        const bool was_aborted = atomic_exchange(&comm->tasks.aborted, false) ||
+                                 comm->failure.report.status == HK_ABORTED;
         hki_comm_break(comm);
+        /* The abort of an idle communicator is not recorded, but this one needs a recovery. */
+        if (was_aborted && s.was_job && !comm->engine->recorder.record->header.failure.status)
+            hki_failure_log(&comm->failure, &comm->tasks);
     }
     hki_lock_give(&comm->engine->lock);
     if (!s.status) exclude_known_failures(&s);
