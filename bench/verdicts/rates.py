@@ -242,6 +242,11 @@ def test_groups_that_probe_together_find_the_whole_rate() -> None:
 
 
 @isolated
+def test_groups_of_one_process_share_a_probe() -> None:
+    within("probed, MB", [probe.probed_bytes_of_eight_groups() / 1e6], 0, 3.5)
+
+
+@isolated
 def test_compression_does_not_raise_the_probed_rate() -> None:
     links.create([Link(mbit=100)] * 2)
     output = links.run([0, 1], HOCKET_LOSSLESS="on", HOCKET_WIRE="auto")

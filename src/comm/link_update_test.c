@@ -76,10 +76,25 @@ static void an_abort_ends_the_probe_too(void **state)
     assert_int_equal(probe_status, HK_ABORTED);
 }
 
+static void one_group_of_a_process_probes_at_a_time(void **state)
+{
+    hk_comm *comm;
+    assert_int_equal(hk_comm_create_local(&comm, 1), HK_OK);
+    hki_link_update first = {.comm = comm, .probe = comm}, second = first;
+    assert_int_equal(vote(&first), VOTE_PROBE);
+    assert_int_equal(vote(&second), VOTE_WAIT);
+    assert_int_equal(vote(&second), VOTE_WAIT);
+    first.has_short_timeout = true;
+    assert_int_equal(vote(&first), VOTE_SKIP);
+    assert_int_equal(vote(&second), VOTE_PROBE);
+    assert_int_equal(hk_comm_destroy(comm), HK_OK);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {cmocka_unit_test(a_destroy_does_not_abort_an_agreement),
                                        cmocka_unit_test(a_leave_delivers_an_agreement),
-                                       cmocka_unit_test(an_abort_ends_the_probe_too)};
+                                       cmocka_unit_test(an_abort_ends_the_probe_too),
+                                       cmocka_unit_test(one_group_of_a_process_probes_at_a_time)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
