@@ -171,6 +171,7 @@ def test_a_recovered_job_that_finishes_has_not_failed():
         assert (found["ranks_expected"], found["ranks_present"]) == ("3", "0")
 
 
+@pytest.mark.unsanitized
 def test_an_abort_between_calls_precedes_its_recovery():
     program = "import hocket; c = hocket.init(); c.barrier(); c.abort(); c.shrink()[0].destroy()"
     with Job() as ranks:
