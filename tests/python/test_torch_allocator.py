@@ -180,7 +180,8 @@ def test_fragmentation_is_bounded(_):
         batch = []
         for _ in range(4):
             batch.append(torch.empty(chance.randint(1, 5 + step // 20) * 250_000))
-            kept += [torch.empty(20_000)] * (chance.random() < 0.1)
+            # If unwritten, these would go to malloc, whose heap the cache does not bound.
+            kept += [torch.ones(20_000)] * (chance.random() < 0.1)
         peak = max(peak, sum(t.nbytes for t in batch + kept))
         assert mapped() - before < 1.17 * peak + 6 * MIB
 
