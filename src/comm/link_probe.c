@@ -184,6 +184,7 @@ static uint32_t choose_streams(probe *p, timing *best)
 {
     const double first_gain = 1.6, gain = 1.15, loss = 0.85;
     const timing single = *best;
+    if (p->comm->settings.sockets) return 1; /* the number is fixed, so any gain is noise */
     if (single.bytes < MIN_BYTES || single.longest_us >= VERY_SLOW_US) return 1;
     if (single.shortest_us < ENOUGH_US / 4) return 1; /* a slow host has kept the transfer short */
     const double goal = first_gain * rate_of(single);

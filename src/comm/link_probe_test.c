@@ -12,6 +12,7 @@ enum { HOSTS = 8, HOST_ROUNDS = 3 };
 static struct mock_link {
     uint64_t flow_mb_per_s, total_mb_per_s;
     int delayed, transfers; /* the transfer with the number `delayed` takes twice as long */
+    int unloaded;           /* and this one half as long */
     size_t bytes;
     const uint32_t (*received)[HOSTS]; /* MB/s, by round */
 } mock;
@@ -43,25 +44,32 @@ hk_status mock_collective(hk_comm *comm, hki_op op, const void *in, void *out, s
     const uint64_t streams = hki_max(comm->routes.shape.sockets, 1);
     least[0] = 50 + mock.bytes / hki_min(streams * mock.flow_mb_per_s, mock.total_mb_per_s);
     if (++mock.transfers == mock.delayed) least[0] *= 2;
+    if (mock.transfers == mock.unloaded) least[0] /= 2;
     least[1] = UINT64_MAX - least[0];
     return HK_OK;
 }
 
-static uint32_t streams_for(uint64_t flow_mb_per_s, uint64_t total_mb_per_s, int delayed)
+static uint32_t streams_on(struct mock_link link, uint32_t sockets_setting)
 {
     static hki_engine engine;
     hki_layout *layout = hki_layout_new(2, (uint32_t[]){0, 1});
     hki_peer peer = {0}, *peers = &peer;
     hk_comm comm = {.engine = &engine,
                     .layout = layout,
+                    .settings.sockets = sockets_setting,
                     .routes = {.peers = &peers, .shape.ranks = 2}};
     probe p = {.comm = &comm, .end_us = UINT64_MAX, .distance = 1};
-    mock = (struct mock_link){flow_mb_per_s, total_mb_per_s, .delayed = delayed};
+    mock = link;
     timing best = measure(&p, FIRST_BYTES);
     const uint32_t streams = choose_streams(&p, &best);
     hki_free(p.buffer);
     hki_free(layout);
     return streams;
+}
+
+static uint32_t streams_for(uint64_t flow_mb_per_s, uint64_t total_mb_per_s, int delayed)
+{
+    return streams_on((struct mock_link){flow_mb_per_s, total_mb_per_s, .delayed = delayed}, 0);
 }
 
 static void test_streams_are_added_while_the_rate_grows(void **state)
@@ -79,6 +87,12 @@ static void test_one_delayed_transfer_does_not_decide(void **state)
         assert_int_equal(streams_for(10, 10, delayed), 1);
         assert_in_range(streams_for(1, 125, delayed), FIRST_STREAMS, HKI_SOCKETS);
     }
+}
+
+static void test_noise_does_not_change_a_fixed_number_of_streams(void **state)
+{
+    for (int unloaded = 1; unloaded <= 30; unloaded++)
+        assert_int_equal(streams_on((struct mock_link){10, 10, .unloaded = unloaded}, 1), 1);
 }
 
 /* Returns the hosts that plans treat as slower, as bits. Each round has lasted `longest_us`. */
@@ -161,6 +175,7 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_streams_are_added_while_the_rate_grows),
         cmocka_unit_test(test_one_delayed_transfer_does_not_decide),
+        cmocka_unit_test(test_noise_does_not_change_a_fixed_number_of_streams),
         cmocka_unit_test(test_other_traffic_counts_towards_the_rate),
         cmocka_unit_test(test_an_undetected_uplink_is_not_taken_for_slow_hosts),
         cmocka_unit_test(test_a_slow_host_is_not_taken_for_an_uplink)};

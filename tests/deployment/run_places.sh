@@ -92,7 +92,8 @@ else
     said "rank 1 of 2 on nodeb, TCP"
 fi
 printf 'nodea 800 Mbit/s # given\nother 12\nnodeb fast\n' | tee "$work/before" > "$work/links"
-pair nodea HOCKET_TUNE="$work/links" HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING \
+# One stream, since a rate is not stored if the probe chooses more, as it may under load.
+pair nodea HOCKET_TUNE="$work/links" HOCKET_SOCKETS=1 HOCKET_DEBUG=INFO HOCKET_DEBUG_SUBSYS=TUNING \
     hocket perf all_reduce -b 1M -e 1M
 ended "two hosts with an edited link file"
 said "nodea, whose link has 100 MB/s"
