@@ -45,13 +45,13 @@ static void linger(hki_engine *e, uint8_t code)
 /* A program that ends without hk_comm_destroy has not died: who does not need it goes on. */
 static void announce_exit(uint8_t code)
 {
-    if (pthread_mutex_trylock(&hki_process.lock)) return;
+    if (!hki_lock_take_timed(&hki_process.lock)) return;
     hki_engine *e = hki_process.engine;
     if (e) e->users++;
-    pthread_mutex_unlock(&hki_process.lock);
+    hki_lock_give(&hki_process.lock);
     if (!e) return;
     atomic_store(&hki_segment_head_of(e->segment->base)->exited, 1u);
-    if (hki_engine_try_lock(e)) {
+    if (hki_lock_take_timed(&e->lock)) {
         linger(e, code);
         for (hki_end *end = e->ends; end; end = end->next)
             if (end->ops->announce_exit) end->ops->announce_exit(end, code);
@@ -185,7 +185,7 @@ hki_engine *hki_engine_get(hk_status *status, char error[160])
 {
     *status = HK_OK;
     pthread_once(&once, watch_process);
-    pthread_mutex_lock(&hki_process.lock);
+    hki_lock_take(&hki_process.lock);
     hki_engine *e = hki_process.engine;
     if (!e) {
         e = engine_new();
@@ -194,16 +194,16 @@ hki_engine *hki_engine_get(hk_status *status, char error[160])
         hki_process.engine = e = *status ? NULL : e;
     }
     if (e) e->users++;
-    pthread_mutex_unlock(&hki_process.lock);
+    hki_lock_give(&hki_process.lock);
     return e;
 }
 
 hki_engine *hki_engine_present(void)
 {
-    pthread_mutex_lock(&hki_process.lock);
+    hki_lock_take(&hki_process.lock);
     hki_engine *e = hki_process.engine;
     if (e) e->users++;
-    pthread_mutex_unlock(&hki_process.lock);
+    hki_lock_give(&hki_process.lock);
     return e;
 }
 
@@ -213,11 +213,11 @@ void hki_engine_put(hki_engine *e)
         if (atomic_fetch_sub(&e->thread_group_users, 1) == 0) engine_free(e);
         return;
     }
-    pthread_mutex_lock(&hki_process.lock);
+    hki_lock_take(&hki_process.lock);
     HKI_ASSERT(e->users && e == hki_process.engine);
     const bool last = --e->users == 0;
     if (last) hki_process.engine = NULL;
-    pthread_mutex_unlock(&hki_process.lock);
+    hki_lock_give(&hki_process.lock);
     if (last) engine_free(e);
 }
 

@@ -210,6 +210,35 @@ static void the_thread_finds_work_that_an_idle_caller_has_left(void **state)
     hki_poller_remove(engine, &left.poller);
 }
 
+static atomic_int announcements;
+
+static void count_announcement(hki_end *unused, uint8_t code) { announcements++; }
+
+static void *announce(void *arg)
+{
+    hki_engine_announce_exit();
+    return arg;
+}
+
+static void an_exit_waits_for_the_lock_unless_its_thread_holds_it(void **state)
+{
+    hki_end counting = {.ops = &(hki_end_ops){.announce_exit = count_announcement}};
+    pthread_t thread;
+    engine->ends = &counting;
+    assert_int_equal(pthread_create(&thread, NULL, announce, NULL), 0);
+    while (!hki_lock_wanted(&engine->lock))
+        hki_yield();
+    hki_sleep_us(-1, 300000); /* as if this thread were preempted */
+    hki_lock_give(&engine->lock);
+    pthread_join(thread, NULL);
+    hki_lock_take(&engine->lock);
+    const int by_other_thread = announcements;
+    hki_engine_announce_exit(); /* as from a signal handler */
+    engine->ends = NULL;
+    assert_int_equal(by_other_thread, 1);
+    assert_int_equal(announcements, 1);
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -222,6 +251,8 @@ int main(void)
         cmocka_unit_test_setup_teardown(an_engine_ends_while_its_thread_sleeps, start, end),
         cmocka_unit_test_setup_teardown(the_thread_finds_work_that_an_idle_caller_has_left, start,
                                         end),
+        cmocka_unit_test_setup_teardown(an_exit_waits_for_the_lock_unless_its_thread_holds_it,
+                                        start, end),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

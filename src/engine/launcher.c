@@ -72,10 +72,10 @@ static void map_launcher(void)
 
 hki_launcher_record *hki_launcher(void)
 {
-    pthread_mutex_lock(&hki_process.lock);
+    hki_lock_take(&hki_process.lock);
     if (!process.launcher) map_launcher();
     hki_launcher_record *record = process.launcher;
-    pthread_mutex_unlock(&hki_process.lock);
+    hki_lock_give(&hki_process.lock);
     return record;
 }
 

@@ -6,7 +6,7 @@
 #include "engine/engine.h"
 
 typedef struct hki_process_state {
-    pthread_mutex_t lock; /* held across fork(); also guards the mapping of the launcher's files */
+    hki_lock lock; /* held across fork(); also guards the mapping of the launcher's files */
     hki_engine *engine;
 } hki_process_state;
 extern hki_process_state hki_process;
@@ -14,7 +14,5 @@ extern hki_process_state hki_process;
 /* Returns the header of that segment if it is in the launcher's file, or NULL. */
 hki_segment_head *hki_launcher_find_head(hki_engine *, uint64_t token);
 void hki_fork_install_handlers(void);
-/* Gives up after a moment: the calling thread may hold the lock itself, in a signal handler. */
-bool hki_engine_try_lock(hki_engine *);
 
 #endif

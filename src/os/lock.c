@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "os/lock.h"
 
+#include "os/os.h"
+
 #include <limits.h>
 #include <linux/futex.h>
 #include <sys/syscall.h>
@@ -24,4 +26,15 @@ void hki_lock_wait(hki_lock *l)
 {
     while (!hki_lock_try_or_ask(l))
         hki_futex_wait(&l->word, HKI_LOCK_WANTED, UINT64_MAX);
+}
+
+bool hki_lock_take_timed(hki_lock *l)
+{
+    const uint64_t own_us = 100000, other_us = 5000000, begin_us = hki_now_us();
+    while (!hki_lock_try_or_ask(l)) {
+        const bool is_own = atomic_load(&l->owner) == (uintptr_t)pthread_self();
+        if (hki_now_us() - begin_us >= (is_own ? own_us : other_us)) return false;
+        hki_futex_wait(&l->word, HKI_LOCK_WANTED, own_us);
+    }
+    return true;
 }

@@ -9,10 +9,12 @@
 
 #include "base/base.h"
 
+#include <pthread.h>
 #include <stdatomic.h>
 
 typedef struct hki_lock {
     _Atomic uint32_t word;
+    _Atomic uintptr_t owner; /* the last thread that took it */
 } hki_lock;
 enum { HKI_LOCK_FREE, HKI_LOCK_HELD, HKI_LOCK_WANTED };
 
@@ -23,18 +25,29 @@ void hki_futex_wake(_Atomic uint32_t *word, bool all);
 
 void hki_lock_wait(hki_lock *); /* the slow half of taking it */
 
+/* For exit and fork, which a signal handler may call while its own thread holds the lock. Gives up
+ * soon in that case. Another thread gets seconds, because a loaded host may have preempted it. */
+bool hki_lock_take_timed(hki_lock *);
+
+static inline bool hki_lock_note_owner(hki_lock *l, bool is_taken)
+{
+    if (is_taken) atomic_store_explicit(&l->owner, (uintptr_t)pthread_self(), memory_order_relaxed);
+    return is_taken;
+}
+
 static inline bool hki_lock_try(hki_lock *l)
 {
     uint32_t was = HKI_LOCK_FREE;
-    return atomic_compare_exchange_strong_explicit(&l->word, &was, HKI_LOCK_HELD,
-                                                   memory_order_acquire, memory_order_relaxed);
+    const bool is_taken = atomic_compare_exchange_strong_explicit(
+        &l->word, &was, HKI_LOCK_HELD, memory_order_acquire, memory_order_relaxed);
+    return hki_lock_note_owner(l, is_taken);
 }
 
 /* The same, but if it fails the holder sees hki_lock_wanted. */
 static inline bool hki_lock_try_or_ask(hki_lock *l)
 {
-    return atomic_exchange_explicit(&l->word, HKI_LOCK_WANTED, memory_order_acquire) ==
-           HKI_LOCK_FREE;
+    const uint32_t was = atomic_exchange_explicit(&l->word, HKI_LOCK_WANTED, memory_order_acquire);
+    return hki_lock_note_owner(l, was == HKI_LOCK_FREE);
 }
 
 static inline void hki_lock_take(hki_lock *l)
