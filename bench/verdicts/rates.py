@@ -88,8 +88,10 @@ def test_a_core_or_the_link_is_the_limit(tmp_path: Path) -> None:
     limit(on_hosts([0, 1], f"{many} HOCKET_THREADS=1"), "^problem .*HOCKET_THREADS=2")
     limit(on_hosts([0, 1], many), "with 4 threads")
     for host in range(2):
-        testbed.shape(host, "2gbit")
-    limit(on_hosts([0, 1], many), "^ok .* 1 thread .* CPU is not the limit")
+        testbed.shape(host, "2800mbit")  # `auto` takes one thread here only in the clear
+    limit(on_hosts([0, 1], many), "^ok .* 4 threads .* CPU is not the limit")
+    clear = f"{many} HOCKET_SECURITY=secret"
+    limit(on_hosts([0, 1], clear), "^ok .* 1 thread .* CPU is not the limit")
 
 
 @isolated
