@@ -180,7 +180,7 @@ def test_partitions(program: Path, chance: random.Random, quick: bool) -> None:
 
 def test_cycles(program: Path, chance: random.Random, quick: bool, placement: str) -> None:
     """Rank 0 survives, and must use no more in the last quarter than in the second."""
-    rounds = 16 if quick else 200
+    rounds = 48 if quick else 200
     # Blocks in malloc's thread cache would count as used.
     with start(program, placement, 4, 100, GLIBC_TUNABLES="glibc.malloc.tcache_count=0") as job:
         samples = []
@@ -198,7 +198,8 @@ def test_cycles(program: Path, chance: random.Random, quick: bool, placement: st
     slacks = {"descriptors": 4, "mappings": 4, "heap bytes": 16 << 10, "resident": 1 << 20}
     for column, (kind, slack) in enumerate(slacks.items()):
         # Not the minimum: a rare sample precedes some connections, and lacks megabytes of buffers.
-        before, after = (sorted(s[column] for s in part)[quarter // 5] for part in (early, late))
+        outliers = max(quarter // 5, 5)
+        before, after = (sorted(s[column] for s in part)[outliers] for part in (early, late))
         require(after <= before + slack, f"{kind} grew from {before} to {after}")
         text.append(f"{kind} {before} -> {after}")
     print(f"cycles, {placement}: {rounds} of shrink and grow;", ", ".join(text))
