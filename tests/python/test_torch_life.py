@@ -400,6 +400,7 @@ def profiled(rank, ranks, place):
         for w in late:
             w.wait()
         hocket.torch.monitored_barrier()
+        file_barrier(rank, range(ranks), place)  # the abort would fail a rank still in there
         with pytest.raises(hocket.Aborted):
             w = dist.irecv(torch.zeros(1), (rank - 1) % ranks)
             if rank == 0:
