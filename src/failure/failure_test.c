@@ -262,15 +262,25 @@ static void a_short_silence_does_not_explain_a_death(void **state)
     expect_broken(HK_PEER_LOST, 2, "rank 2 (host c, pid 72) died");
 }
 
-/* It was killed while it was stopped, and so far only its neighbor has seen that. */
-static void a_reported_death_outranks_an_earlier_stop(void **state)
+/* Rank 2 was killed while it was silent, and so far only its neighbor has seen that. */
+static void expect_death_after(hki_presence silence)
 {
     const hki_failure_detail c = {.reporter = 1, .lost.presence = HKI_DIED};
-    others.presence[2] = HKI_STOPPED;
+    others.presence[2] = silence;
     others.failed = (hki_failure_report){.status = HK_PEER_LOST, .culprit = 2};
     memcpy(others.failed.body, &c, sizeof c);
     hki_failure_check(&failure, &tasks, BEGIN_US + 1);
     expect_broken(HK_PEER_LOST, 2, "rank 2 (host c, pid 72) died");
+}
+
+static void a_reported_death_outranks_an_earlier_stop(void **state)
+{
+    expect_death_after(HKI_STOPPED);
+}
+
+static void a_reported_death_outranks_an_earlier_outage(void **state)
+{
+    expect_death_after(HKI_UNREACHABLE);
 }
 
 static void a_stopped_rank_is_lost(void **state)
@@ -753,6 +763,7 @@ int main(void)
         cmocka_unit_test_setup_teardown(a_dead_rank_is_noticed_before_the_limit, start, end),
         cmocka_unit_test_setup_teardown(a_short_silence_does_not_explain_a_death, start, end),
         cmocka_unit_test_setup_teardown(a_reported_death_outranks_an_earlier_stop, start, end),
+        cmocka_unit_test_setup_teardown(a_reported_death_outranks_an_earlier_outage, start, end),
         cmocka_unit_test_setup_teardown(a_stopped_rank_is_lost, start, end),
         cmocka_unit_test_setup_teardown(a_rank_that_cannot_be_reached_is_lost, start, end),
         cmocka_unit_test_setup_teardown(destroy_waits_for_the_heartbeat_timeout, start, end),

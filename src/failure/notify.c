@@ -470,8 +470,8 @@ static bool sees_more(const hki_failure *f, const hki_tasks *tasks, const hki_fa
     if (!c.lost.presence) return true;
     if (n->culprit == tasks->routes->shape.rank) return false;
     const hki_presence seen = presence_of_lost(f, tasks, n->culprit, now_us);
-    /* A stopped rank may have been killed since. */
-    return seen && (seen != HKI_STOPPED || !hki_failure_is_death(n));
+    /* A rank that was stopped or unreachable may have died since. */
+    return seen && (seen < HKI_STOPPED || !hki_failure_is_death(n));
 }
 
 /* Is it all that is known that the rank has gone, and has no rank broken the communicator for it?
