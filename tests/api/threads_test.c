@@ -2,7 +2,7 @@
  * HOCKET_THREADS: when workers exist, and calls that are split under shortages and failures. */
 #include "bootstrap/handshake.h"
 #include "comm/comm.h"
-#include "stages.h"
+#include "processes.h"
 
 #include <fenv.h>
 #include <sched.h>
@@ -293,7 +293,7 @@ static hk_status exchange(hk_comm *comm, size_t sent, size_t expected)
 
 static int own_counts_body(int rank, int ranks, int out)
 {
-    hk_comm *comm = join_placed(rank, 0, out);
+    hk_comm *comm = join(out);
     for (int i = 0; i < 100; i++)
         REQUIRE(!exchange(comm, 5, 5) && !workers(comm));
     for (uint32_t split = 0; split < 8;) {
@@ -302,15 +302,14 @@ static int own_counts_body(int rank, int ranks, int out)
         REQUIRE(!hk_broadcast(&split, &split, 1, HK_U32, 0, comm, NULL, NULL));
     }
     REQUIRE(hk_comm_rank(comm) != 2 || !workers(comm));
-    next_stage();
-    await_stage(ranks); /* the mismatch would also fail a rank that is still in the broadcast */
+    await_all_ranks(ranks);
     exchange(comm, COUNT, COUNT - 1);
     return say_status(comm, hk_barrier(comm, NULL, NULL), out);
 }
 
 static void ranks_with_their_own_counts(void **state)
 {
-    expect_everywhere(3, own_counts_body, "59999");
+    expect_survivors(3, own_counts_body, -1, "59999");
 }
 
 static void *abort_later(void *comm)

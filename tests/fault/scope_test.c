@@ -23,6 +23,7 @@ static hk_comm *join_with_scope(int out)
 {
     hk_comm *comm = join(out);
     REQUIRE(!hk_comm_set_failure_scope(comm, HK_SCOPE_PEER) && !hk_barrier(comm, NULL, NULL));
+    await_all_ranks(hk_comm_ranks(comm));
     return comm;
 }
 

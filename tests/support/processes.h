@@ -12,6 +12,7 @@
 #include <fcntl.h>
 #include <hocket/hocket.h>
 #include <signal.h>
+#include <stdatomic.h>
 #include <sys/uio.h>
 #include <time.h>
 
@@ -46,6 +47,7 @@ static inline void say(int out, const char *format, ...)
 }
 
 static int pipes[MAX];
+static atomic_int *arrivals; /* in await_all_ranks, of the latest job */
 
 static inline void start(world *w, int ranks, body run)
 {
@@ -54,6 +56,8 @@ static inline void start(world *w, int ranks, body run)
     memset(w, 0, sizeof *w);
     w->ranks = ranks;
     snprintf(name, sizeof name, "test-%d-%d", (int)getpid(), ++job);
+    if (!arrivals) arrivals = map_shared(sizeof *arrivals);
+    atomic_store(arrivals, 0);
     w->seconds = now();
     for (int r = 0; r < ranks; r++) {
         int p[2];
@@ -69,6 +73,15 @@ static inline void start(world *w, int ranks, body run)
         }
         close(p[1]);
     }
+}
+
+/* A barrier that does not use hocket. Call it before a planned failure, which would also fail the
+ * previous call on a rank that has yet to finish it. */
+static inline void await_all_ranks(int ranks)
+{
+    const int complete = (atomic_fetch_add(arrivals, 1) / ranks + 1) * ranks;
+    while (atomic_load(arrivals) < complete)
+        usleep(200);
 }
 
 static inline void finish(world *w)
