@@ -13,10 +13,6 @@ import warnings
 
 import torch
 
-from ..extension._build import torch_version
-
-# As supports_gpus in extension/native/torch_versions.hpp, which may not be compiled yet.
-IS_SUPPORTED = torch_version() >= (2, 13)
 _PROBE = "import ctypes, sys; sys.exit(ctypes.CDLL('libcuda.so.1').cuInit(0) != 0)"
 _PROBE_SECONDS = 20
 

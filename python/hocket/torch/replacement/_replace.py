@@ -109,7 +109,7 @@ def _add_ray_callback() -> None:
 def _create(o: Any, options: Any) -> Any:
     group = create(o, options, GLOO)
     config = _patches.locals_of("new_group").get("backend_config")
-    if isinstance(config, _Config) and _gpu.IS_SUPPORTED:
+    if isinstance(config, _Config):
         config.serves_cuda = is_cuda_build() and getattr(group, "is_native", False)
     if o.group_rank == 0 and not o.global_ranks_in_group:
         setting = f"{VARIABLE}={_values.choice(VARIABLE)}"

@@ -90,8 +90,6 @@ def _in_place_of_gloo(
 def _why_gloo_keeps_gpus(is_cpu_only: bool) -> str | None:
     if is_cpu_only:
         return "HOCKET_REPLACE=gloo:cpu"
-    if not _gpu.IS_SUPPORTED:
-        return "PyTorch before 2.13"
     return None if is_cuda_build() else "hocket on ROCm"
 
 

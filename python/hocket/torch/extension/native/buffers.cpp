@@ -205,10 +205,6 @@ void check_device(const Caller &caller, const at::Tensor &tensor)
     for (const c10::Device device : {tensor.device(), caller.device})
         if (!device.is_cpu() && !device.is_cuda() && !device.is_privateuseone())
             refuse_device(caller, device);
-    if (!supports_gpus)
-        caller.fail(HK_INVALID, "a tensor on ", tensor.is_cpu() ? caller.device : tensor.device(),
-                    ": hocket needs PyTorch 2.13 or later for GPUs: pass t.cpu(), or give its "
-                    "device another backend, as in 'cpu:hocket,cuda:nccl'");
     if (tensor.device() != caller.device)
         caller.fail(HK_INVALID, "tensors of one call are on ", caller.device, " and ",
                     tensor.device(), ": move them to one device");

@@ -11,6 +11,7 @@
 namespace hocket {
 namespace {
 
+constexpr const char *driver = "libcuda.so.1";
 // From cuda.h.
 constexpr int attribute_memory_type = 2; // CU_POINTER_ATTRIBUTE_MEMORY_TYPE
 constexpr int attribute_is_managed = 8;  // CU_POINTER_ATTRIBUTE_IS_MANAGED
@@ -20,25 +21,40 @@ constexpr uintptr_t stream_legacy = 1;
 using GetAttributes = int (*)(unsigned count, const int *attributes, void **values, uint64_t at);
 using GetErrorName = int (*)(int error, const char **name);
 
-// Returns NULL if the program has not loaded the driver.
-void *find_function(const char *name)
+// Returns NULL if the program has not loaded the library.
+void *find_function(const char *library, const char *name)
 {
-    void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD);
-    return driver ? dlsym(driver, name) : nullptr;
+    void *handle = dlopen(library, RTLD_LAZY | RTLD_NOLOAD);
+    return handle ? dlsym(handle, name) : nullptr;
 }
 
 GetAttributes find_get_attributes()
 {
     static std::atomic<GetAttributes> found{nullptr};
-    if (!found) found = reinterpret_cast<GetAttributes>(find_function("cuPointerGetAttributes"));
+    if (!found)
+        found = reinterpret_cast<GetAttributes>(find_function(driver, "cuPointerGetAttributes"));
     return found;
 }
 
 std::string error_name(int error)
 {
-    const auto get_name = reinterpret_cast<GetErrorName>(find_function("cuGetErrorName"));
+    const auto get_name = reinterpret_cast<GetErrorName>(find_function(driver, "cuGetErrorName"));
     const char *name = nullptr;
     return get_name && !get_name(error, &name) && name ? name : c10::str("CUDA error ", error);
+}
+
+void *native_handle(c10::Device device)
+{
+#if HOCKET_HAS_NATIVE_HANDLE
+    return c10::impl::VirtualGuardImpl(device.type()).getStream(device).native_handle();
+#else
+    static const auto get_stream = reinterpret_cast<int32_t (*)(int32_t, void **)>(
+        find_function("libtorch_cuda.so", "aoti_torch_get_current_cuda_stream"));
+    void *handle = nullptr;
+    TORCH_CHECK(device.is_cuda() && get_stream && !get_stream(device.index(), &handle),
+                "hocket cannot find the current stream of ", device, ": use PyTorch 2.13 or later");
+    return handle;
+#endif
 }
 
 } // namespace
@@ -76,7 +92,7 @@ c10::Stream side_stream(c10::Device device)
 
 void *current_stream_handle(c10::Device device)
 {
-    void *handle = native_handle(c10::impl::VirtualGuardImpl(device.type()).getStream(device));
+    void *handle = native_handle(device);
     return handle ? handle : reinterpret_cast<void *>(stream_legacy);
 }
 

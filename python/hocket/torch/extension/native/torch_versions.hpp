@@ -11,21 +11,19 @@
 #define HOCKET_HAS_SHRINK HOCKET_TORCH_FROM(10)
 #define HOCKET_HAS_GROUP_DESC HOCKET_TORCH_FROM(12)
 #define HOCKET_HAS_GATHER_SINGLE HOCKET_TORCH_FROM(14)
+// c10::Stream::native_handle.
+#define HOCKET_HAS_NATIVE_HANDLE HOCKET_TORCH_FROM(13)
 // c10d::Work::hasFutureResult.
 #define HOCKET_HAS_FUTURE_RESULT_QUERY HOCKET_TORCH_FROM(16)
 
 namespace hocket {
 
-constexpr bool supports_gpus = HOCKET_TORCH_FROM(13);
-
 #if HOCKET_TORCH_FROM(13)
 using PreMulSumSupplement = c10d::PreMulSumSupplement;
 constexpr auto reduce_scatter_coalesced_type = c10d::OpType::REDUCE_SCATTER_TENSOR_COALESCED;
-inline void *native_handle(const c10::Stream &stream) { return stream.native_handle(); }
 #else
 using PreMulSumSupplement = c10d::NCCLPreMulSumSupplement;
 constexpr auto reduce_scatter_coalesced_type = c10d::OpType::COALESCED;
-inline void *native_handle(const c10::Stream &) { TORCH_INTERNAL_ASSERT(false, "no GPU support"); }
 #endif
 
 } // namespace hocket
