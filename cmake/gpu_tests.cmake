@@ -15,7 +15,17 @@ target_compile_options(cuda_headers INTERFACE -idirafter${HOCKET_CUDA_INCLUDE})
 
 # In a folder of its own, where nothing finds it by chance.
 add_library(mock_cuda SHARED tests/gpu/mock_driver.c tests/gpu/mock_event.c tests/gpu/mock_memory.c
-            tests/gpu/mock_stream.c)
+            tests/gpu/mock_module.c tests/gpu/mock_stream.c)
+file(STRINGS src/codec/kernels.ptx kernels REGEX "\\.entry hki_kernel_")
+list(TRANSFORM kernels REPLACE ".*hki_kernel_([a-z0-9_]+).*" "\\1")
+foreach(codec ${kernels})
+  add_library(mock_kernel_${codec} OBJECT tests/gpu/mock_kernel.c)
+  target_compile_definitions(mock_kernel_${codec} PRIVATE _GNU_SOURCE HKI_KERNEL=${codec}
+                             CODEC_SOURCE="codec/${codec}.c")
+  target_include_directories(mock_kernel_${codec} PRIVATE include src)
+  target_link_libraries(mock_kernel_${codec} PRIVATE cuda_headers)
+  target_link_libraries(mock_cuda PRIVATE mock_kernel_${codec})
+endforeach()
 set_target_properties(mock_cuda PROPERTIES OUTPUT_NAME cuda SOVERSION 1
                       LIBRARY_OUTPUT_DIRECTORY ${PROJECT_BINARY_DIR}/mock_cuda)
 target_compile_definitions(mock_cuda PRIVATE _GNU_SOURCE)

@@ -4,6 +4,14 @@ file(GLOB_RECURSE HOCKET_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*.c
 list(FILTER HOCKET_SOURCES EXCLUDE REGEX "_test\\.c$")
 set(gen ${PROJECT_BINARY_DIR}/gen)
 set(GENERATED ${gen}/hki_isas.c ${gen}/hki_algos.c ${gen}/hki_codecs.c ${gen}/hki_transports.c)
+# The GPU kernels, as a string.
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS src/codec/kernels.ptx)
+file(READ ${PROJECT_SOURCE_DIR}/src/codec/kernels.ptx ptx)
+string(REPLACE "\"" "\\\"" ptx "${ptx}")
+string(REPLACE "\n" "\\n\"\n\"" ptx "${ptx}")
+file(CONFIGURE OUTPUT ${gen}/hki_kernels_ptx.c CONTENT "const char hki_kernels_ptx[] = \"@ptx@\";\n"
+     @ONLY NEWLINE_STYLE UNIX)
+list(APPEND GENERATED ${gen}/hki_kernels_ptx.c)
 # Payload code is worth the vectorizer; each instruction set is one file compiled for it.
 file(GLOB KERN_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/kern/*.c
      ${PROJECT_SOURCE_DIR}/src/codec/*.c ${PROJECT_SOURCE_DIR}/src/train/local_sgd.c

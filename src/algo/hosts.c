@@ -226,6 +226,17 @@ static hki_slice share(const hki_hosts *k, uint8_t buf, uint32_t h, uint32_t rai
     return hki_blocks_of(buf, rail * s[k->n] + s[h], s[h + 1] - s[h]);
 }
 
+void hki_hosts_owners(const hki_call *c, hki_block_owner *owners)
+{
+    const hki_hosts k = c->op == HKI_ALL_REDUCE ? hki_hosts_by_rate(c) : hki_hosts_of(c);
+    for (uint32_t h = 0; h < k.n; h++)
+        for (uint32_t rail = 0; rail < k.rails; rail++) {
+            const hki_slice s = share(&k, HKI_IN, h, rail);
+            for (uint32_t i = 0; i < s.n; i++)
+                owners[s.first + i] = (hki_block_owner){hki_hosts_agent(&k, h, rail), rail};
+        }
+}
+
 /* Where sums of this share are kept. The last one of a reduce_scatter is its result. */
 static hki_slice sum_at(const hki_hosts *k, uint32_t h, uint32_t rail, bool last)
 {

@@ -40,7 +40,7 @@
 #ifndef HKI_HOSTS_H
 #define HKI_HOSTS_H
 
-#include "algo/algo.h"
+#include "algo/sum_tree.h"
 
 typedef struct hki_hosts {
     const hki_call *call;
@@ -99,6 +99,9 @@ uint32_t hki_hosts_agent(const hki_hosts *, uint32_t h, uint32_t rail);
 /* Finds the hosts before and after this one in a chain that begins at the root's host, and ends
  * there. Returns that host. */
 uint32_t hki_hosts_neighbors(const hki_hosts *, uint32_t *before, uint32_t *after);
+
+/* Fills in the owner of each block of hierarchical_direct. */
+void hki_hosts_owners(const hki_call *, hki_block_owner *);
 
 /* What hki_hosts_emit costs on hki_hosts_of if all hosts have as many ranks and all blocks are
  * equally long; otherwise it has no rounds. */

@@ -312,6 +312,22 @@ static void all_reduce(const forest *f)
     broadcast_level(f, RANKS);
 }
 
+static void build_trees(forest *f)
+{
+    for (uint32_t b = 0; b < f->blocks; b++)
+        f->tree[b] = (block_tree){.owner = owner_of(f, b), .sum = hki_blocks_of(HKI_IN, b, 1)};
+    place_in_trees(f);
+}
+
+void hki_sites_owners(const hki_call *c, uint32_t blocks, hki_block_owner *owners)
+{
+    block_tree tree[blocks];
+    forest f = forest_of(NULL, c, hki_sites_of(c), HKI_STAR, tree, blocks);
+    build_trees(&f);
+    for (uint32_t b = 0; b < blocks; b++)
+        owners[b] = (hki_block_owner){tree[b].owner, tree[b].rail};
+}
+
 void hki_sites_emit(hki_plan *p, const hki_call *c, hki_tree_shape shape)
 {
     const uint32_t blocks = c->op == HKI_BARRIER || hki_op_rooted(c->op)
@@ -319,9 +335,7 @@ void hki_sites_emit(hki_plan *p, const hki_call *c, hki_tree_shape shape)
                                 : (uint32_t)hki_max(hki_in_blocks(c), hki_out_blocks(c));
     block_tree tree[blocks];
     forest f = forest_of(p, c, hki_sites_of(c), shape, tree, blocks);
-    for (uint32_t b = 0; b < blocks; b++)
-        tree[b] = (block_tree){.owner = owner_of(&f, b), .sum = hki_blocks_of(HKI_IN, b, 1)};
-    place_in_trees(&f);
+    build_trees(&f);
     if (c->op == HKI_BARRIER) return barrier(&f, RANKS);
     if (c->op == HKI_ALL_REDUCE) return all_reduce(&f);
     if (!hki_op_reduces(c->op) && hki_has_in(c))

@@ -15,7 +15,7 @@
 #ifndef HKI_SITES_H
 #define HKI_SITES_H
 
-#include "algo/algo.h"
+#include "algo/sum_tree.h"
 
 /* The operations in which every site owns blocks. */
 #define HKI_SITE_OPS                                                                               \
@@ -36,6 +36,8 @@ const hki_layout *hki_sites_of(const hki_call *);
 uint32_t hki_sites_parts(const hki_call *);
 /* Emits any operation of the algorithms `site_direct` and `site_ring`. */
 void hki_sites_emit(hki_plan *, const hki_call *, hki_tree_shape);
+/* Fills in the owner of each block of their all_reduce or reduce_scatter. */
+void hki_sites_owners(const hki_call *, uint32_t blocks, hki_block_owner *);
 /* Sends each block b of the output from owner[b] to all ranks. That changes no bit, so it also uses
  * sites that were only detected. */
 void hki_sites_gather(hki_plan *, const hki_call *, const uint32_t *owner, hki_tree_shape);

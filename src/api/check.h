@@ -14,6 +14,8 @@ hk_status hki_options_read(hk_comm *, hki_op, const void *p2p_buf, const hk_opti
 /* ---- gpu_buffers.c; the lock is held */
 /* Returns HK_OK if the CPU may use that memory, and otherwise an error that names the argument. */
 hk_status hki_host_only(hk_comm *, const char *call, const char *argument, const void *at);
+/* Accepts a residual in host memory, or on the GPU of the call's buffers. */
+hk_status hki_check_residual(hk_comm *, const void *residual, const hki_location *buffers);
 /* hki_locate_buffers for addresses that are not remembered as the host's. */
 hk_status hki_query_buffers(hk_comm *, hki_op, const void *send, const void *recv,
                             const hk_options *, hki_location *);

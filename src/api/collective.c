@@ -345,8 +345,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
     if (!status)
         status = hki_locate_buffers(comm, g->op, in ? g->send : NULL, out ? g->recv : NULL, &o,
                                     &where);
-    if (!status && o.residual)
-        status = hki_host_only(comm, hki_op_name(g->op), "options.residual", o.residual);
+    if (!status && o.residual && in) status = hki_check_residual(comm, o.residual, &where);
     if (!status) status = poll_failure(comm, g);
     if (!status) status = wished_algorithm(comm, c.op, &o, &wish);
     if (!status) status = hki_wire_choose(comm, o.wire, wish, &c);

@@ -6,13 +6,22 @@
 
 #include <stdio.h>
 
+/* A buffer on a lost GPU, or behind one of its streams, breaks the communicator. The call cannot be
+ * repeated, so the other ranks must not wait for it. */
 static hk_status locate(hk_comm *comm, const char *call, const char *argument, const void *at,
-                        hki_location *where)
+                        bool has_stream, hki_location *where)
 {
     *where = at ? hki_device_locate(&comm->engine->device, at) : (hki_location){.gpu = HKI_HOST};
-    if (!where->error) return HK_OK;
+    const bool is_lost = hki_gpu_is_lost(where->error);
+    if (!where->error || (where->gpu == HKI_HOST && !(is_lost && has_stream))) return HK_OK;
     char name[56];
     hki_gpu_error_name(where->error, name, sizeof name);
+    if (is_lost) {
+        char reason[80];
+        snprintf(reason, sizeof reason, "failed on its GPU: %s", name);
+        hki_record_own_fault(&comm->tasks, reason);
+        hki_comm_handle_fault(comm);
+    }
     return hki_error(comm, HK_SYSTEM,
                      "%s: the CPU cannot read %s, and the CUDA driver failed when asked about it: "
                      "%s in cuPointerGetAttributes. Check earlier CUDA calls for errors",
@@ -22,11 +31,23 @@ static hk_status locate(hk_comm *comm, const char *call, const char *argument, c
 hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument, const void *at)
 {
     hki_location where;
-    const hk_status status = locate(comm, call, argument, at, &where);
+    const hk_status status = locate(comm, call, argument, at, false, &where);
     if (status || !hki_is_device_memory(&where)) return status;
     return hki_error(comm, HK_UNSUPPORTED,
                      "%s: %s is in the memory of GPU %d, but it must be in host memory", call,
                      argument, where.gpu);
+}
+
+hk_status hki_check_residual(hk_comm *comm, const void *residual, const hki_location *buffers)
+{
+    hki_location where;
+    const hk_status status = locate(comm, "all_reduce", "options.residual", residual, false, &where);
+    if (status || !hki_is_device_memory(&where)) return status;
+    if (where.gpu == buffers->gpu && !buffers->host_access) return HK_OK;
+    return hki_error(comm, HK_UNSUPPORTED,
+                     "all_reduce: options.residual is on GPU %d, but the buffers are not: put it "
+                     "beside them",
+                     where.gpu);
 }
 
 static bool is_host_memory(const hki_location *where)
@@ -63,9 +84,10 @@ hk_status hki_query_buffers(hk_comm *comm, hki_op op, const void *send, const vo
     hki_location out;
     void *stream = o ? o->stream : NULL;
     if (stream) hki_device_find_driver(&comm->engine->device);
-    hk_status status = locate(comm, call, p2p ? "buf" : "send", send, &in);
+    hk_status status = locate(comm, call, p2p ? "buf" : "send", send, stream, &in);
     out = in;
-    if (!status && recv != send) status = locate(comm, call, p2p ? "buf" : "recv", recv, &out);
+    if (!status && recv != send)
+        status = locate(comm, call, p2p ? "buf" : "recv", recv, stream, &out);
     if (status) return status;
     const bool in_device = hki_is_device_memory(&in);
     const bool out_device = hki_is_device_memory(&out);

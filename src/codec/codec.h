@@ -28,6 +28,7 @@
  * - Produce identical bits on all CPUs: no fused multiply-add, and no summation order that
  *   depends on the vector width.
  * - Keep non-finite values non-finite, and all-zero blocks zero.
+ * - Run scripts/kernels, which compiles the same functions for GPUs.
  * - codec_test prints the measured value for `error`, and `make bench` the speed. */
 #ifndef HKI_CODEC_H
 #define HKI_CODEC_H
@@ -61,6 +62,13 @@ const char *hki_codec_name(uint8_t number);
 static inline double hki_codec_bits(const hki_codec *c)
 {
     return 8.0 * (double)c->bytes(HKI_CODEC_PIECE) / HKI_CODEC_PIECE;
+}
+
+/* Returns what encoding a value lost. One that is not finite leaves nothing behind. */
+static inline float hki_codec_residual(float value, float decoded)
+{
+    const float lost = value - decoded;
+    return __builtin_fabsf(lost) <= __FLT_MAX__ ? lost : 0;
 }
 
 /* A wire format as settings name it. */

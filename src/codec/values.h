@@ -7,9 +7,15 @@
 #include "codec/codec.h"
 #include "kern/elem.h"
 
-/* f32 and 16-bit values that need no alignment. */
+/* f32 and 16-bit values that need no alignment. A GPU kernel has it, and would be slow without. */
+#ifdef HKI_KERNEL
+typedef float __attribute__((may_alias)) hki_any_f32;
+typedef uint16_t __attribute__((may_alias)) hki_any_u16;
+#define hki_convert(plain, vectors, to, from, count) ((void)(vectors), plain(to, from, count))
+#else
 typedef float __attribute__((aligned(1), may_alias)) hki_any_f32;
 typedef uint16_t __attribute__((aligned(1), may_alias)) hki_any_u16;
+#endif
 
 /* Each direction of a codec is compiled twice, for any CPU and for AVX2: mostly the same loops,
  * which compilers vectorize. HKI_CONVERSION defines the function NAME of a codec from both. Nothing

@@ -118,10 +118,12 @@ hk_status hki_stage(hk_comm *comm, hk_request *t, const hki_call *c, hki_wish wi
 {
     char error[160];
     hk_status status = hki_staging_attach(t, gpu, o ? o->stream : NULL, error);
-    if (!status && c) status = hki_staging_plan(t, c, wish, o->tag, error);
+    if (!status && c) status = hki_staging_plan(t, c, wish, o, error);
     if (!status) return HK_OK;
     const hki_op op = c ? c->op : (hki_op)t->signature->op;
-    return hki_refuse(t, hki_error(comm, status, "%s: %s", hki_op_name(op), error));
+    hki_refuse(t, status);
+    hki_comm_handle_fault(comm); /* of a lost GPU */
+    return hki_error(comm, status, "%s: %s", hki_op_name(op), error);
 }
 
 hk_status hki_issue_p2p(hk_comm *comm, const hki_signature *call, const void *in, void *out,

@@ -75,7 +75,7 @@ hki_location hki_device_locate(hki_device *d, const void *at)
     if (*hki_device_slot(d, at) == at) return host;
     hki_device_find_driver(d);
     const answer a = ask_driver(d, at);
-    if (a.error) return is_unreadable(at) ? (hki_location){.error = a.error} : host;
+    if (a.error) return (hki_location){.gpu = is_unreadable(at) ? 0 : HKI_HOST, .error = a.error};
     const bool pinned = a.type == TYPE_HOST && !a.managed;
     if (a.type != TYPE_DEVICE && !a.managed && !pinned) {
         if (a.lasts) *hki_device_slot(d, at) = at;

@@ -39,7 +39,7 @@ typedef struct hki_location {
     bool managed, pinned;
     bool host_access; /* the call waits for its stream, and then uses it as host memory */
     void *context; /* NULL: it belongs to none */
-    int error;     /* of the driver, about memory that the CPU cannot read; `gpu` is 0 then */
+    int error;     /* of the driver; `gpu` is then 0 if the CPU cannot read the memory */
 } hki_location;
 
 /* Looks for a driver that was loaded since, and empties the cache if there is one. */

@@ -2,14 +2,18 @@
  * Calls the CUDA driver that the program has loaded. */
 #include "device/gpu.h"
 
+#include "codec/kernel.h"
+
 #include <dlfcn.h>
 #include <pthread.h>
 #include <stdio.h>
 
 /* From cuda.h. */
-enum { INVALID_HANDLE = 400, NOT_READY = 600, CAPTURE_IMPLICIT = 906 };
+enum { NOT_READY = 600, CAPTURE_IMPLICIT = 906 };
 enum { STREAM_NON_BLOCKING = 1, EVENT_DISABLE_TIMING = 2, REGISTER_PORTABLE = 1 };
 enum { CAPTURE_MODE_RELAXED = 2 };
+/* The driver clamps it. hocket's short kernels must not queue behind a backward pass. */
+enum { HIGHEST_PRIORITY = -100 };
 
 #define FUNCTIONS(F)                                                                               \
     F(cuGetErrorName, int, const char **)                                                          \
@@ -25,7 +29,14 @@ enum { CAPTURE_MODE_RELAXED = 2 };
     F(cuMemHostUnregister, void *)                                                                 \
     F(cuMemcpyDtoHAsync_v2, void *, uint64_t, size_t, void *)                                      \
     F(cuMemcpyHtoDAsync_v2, uint64_t, const void *, size_t, void *)                                \
-    F(cuStreamCreate, void **, unsigned)                                                           \
+    F(cuMemAlloc_v2, uint64_t *, size_t)                                                           \
+    F(cuMemFree_v2, uint64_t)                                                                      \
+    F(cuModuleLoadData, void **, const void *)                                                     \
+    F(cuModuleUnload, void *)                                                                      \
+    F(cuModuleGetFunction, void **, void *, const char *)                                          \
+    F(cuLaunchKernel, void *, unsigned, unsigned, unsigned, unsigned, unsigned, unsigned,          \
+      unsigned, void *, void **, void **)                                                          \
+    F(cuStreamCreateWithPriority, void **, unsigned, int)                                          \
     F(cuStreamDestroy_v2, void *)                                                                  \
     F(cuStreamIsCapturing, void *, int *)                                                          \
     F(cuStreamSynchronize, void *)                                                                 \
@@ -70,7 +81,7 @@ static bool succeeded(hki_gpu *gpu, const char *function, int code)
 {
     char name[56];
     if (HKI_LIKELY(!code)) return true;
-    gpu->invalid_handle = code == INVALID_HANDLE;
+    gpu->code = code;
     hki_gpu_error_name(code, name, sizeof name);
     snprintf(gpu->error, sizeof gpu->error, "%s in %s", name, function);
     return false;
@@ -142,7 +153,7 @@ bool hki_gpu_open(hki_gpu *gpu, const hki_location *where)
     if ((!gpu->context && !retain_primary_context(gpu)) || !enter(gpu, &mode)) return false;
     for (int d = 0; ok && d < HKI_DIRECTIONS; d++) {
         void *stream;
-        ok = CALL(gpu, cuStreamCreate, &stream, STREAM_NON_BLOCKING);
+        ok = CALL(gpu, cuStreamCreateWithPriority, &stream, STREAM_NON_BLOCKING, HIGHEST_PRIORITY);
         if (ok) gpu->streams[d] = stream;
     }
     return leave(gpu, mode, ok);
@@ -193,6 +204,55 @@ bool hki_gpu_copy(hki_gpu *gpu, hki_direction direction, void *to, const void *f
                  direction == HKI_TO_HOST
                      ? CALL(gpu, cuMemcpyDtoHAsync_v2, to, (uintptr_t)from, bytes, stream)
                      : CALL(gpu, cuMemcpyHtoDAsync_v2, (uintptr_t)to, from, bytes, stream));
+}
+
+static bool unload(hki_gpu_kernels *k)
+{
+    if (k->input && !cuda.cuMemFree_v2(k->input)) k->input = 0;
+    if (k->module && !cuda.cuModuleUnload(k->module)) k->module = NULL;
+    return !k->input && !k->module;
+}
+
+bool hki_gpu_load(hki_gpu *gpu, hki_gpu_kernels *k, size_t bytes)
+{
+    int mode;
+    if (!enter(gpu, &mode)) return false;
+    bool ok = CALL(gpu, cuModuleLoadData, &k->module, hki_kernels_ptx) &&
+              CALL(gpu, cuMemAlloc_v2, &k->input, 2 * bytes);
+    k->output = k->input + bytes;
+    /* The driver may load a kernel only now. In a launch, that could wait for other kernels. */
+    for (const hki_codec *const *c = hki_codecs; ok && *c; c++) {
+        char name[64];
+        HKI_ASSERT((*c)->number < HKI_COUNT(k->functions));
+        snprintf(name, sizeof name, "hki_kernel_%s", (*c)->name);
+        ok = CALL(gpu, cuModuleGetFunction, &k->functions[(*c)->number], k->module, name);
+    }
+    if (!ok) unload(k);
+    leave(gpu, mode, ok);
+    return ok;
+}
+
+bool hki_gpu_unload(hki_gpu *gpu, hki_gpu_kernels *k)
+{
+    int mode;
+    if (!enter(gpu, &mode)) return false;
+    const bool ok = unload(k);
+    leave(gpu, mode, ok);
+    return ok;
+}
+
+bool hki_gpu_run(hki_gpu *gpu, const hki_gpu_kernels *k, const hki_gpu_launch *l)
+{
+    int mode;
+    void *stream = gpu->streams[HKI_TO_HOST];
+    void *arguments[] = {&(uint64_t){k->input}};
+    if (!enter(gpu, &mode)) return false;
+    const bool ok = CALL(gpu, cuMemcpyHtoDAsync_v2, k->input, l->input, l->input_bytes, stream) &&
+                    CALL(gpu, cuLaunchKernel, k->functions[l->codec->number], l->tiles, l->steps, 1,
+                         HKI_KERNEL_THREADS, 1, 1, 0, stream, arguments, NULL) &&
+                    (!l->output_bytes || CALL(gpu, cuMemcpyDtoHAsync_v2, l->output, k->output,
+                                              l->output_bytes, stream));
+    return leave(gpu, mode, ok);
 }
 
 bool hki_gpu_is_capturing(hki_gpu *gpu, void *stream, bool *capturing)

@@ -1,12 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
- * Streams, events and copies on one GPU, through the CUDA driver API. Only pinning and unpinning
- * are expected to wait for the program's kernels: see pinning.h. Any thread may call the functions:
- * each makes the GPU's context current for its duration. Those that return false have described the
- * driver's error in `error`. */
+ * Streams, events, copies and kernels on one GPU, through the CUDA driver API. Only pinning,
+ * loading and their reversals are expected to wait for the program's kernels: see pinning.h. Any
+ * thread may call the functions: each makes the GPU's context current for its duration. Those that
+ * return false have described the driver's error in `error`. */
 #ifndef HKI_GPU_H
 #define HKI_GPU_H
 
+#include "codec/codec.h"
 #include "device/device.h"
 
 #define HKI_GPU_TEXT 96
@@ -20,8 +21,30 @@ typedef struct hki_gpu {
     bool retained; /* `context` is the primary one, and this holds a reference */
     void *streams[HKI_DIRECTIONS];
     char error[HKI_GPU_TEXT];
-    bool invalid_handle; /* that error is about a stream or event that this context lacks */
+    int code; /* of that error */
 } hki_gpu;
+
+enum { HKI_GPU_INVALID_HANDLE = 400 }; /* of a stream or event that this context lacks */
+
+/* Returns whether a query or a stream function failed because a kernel has, as by an assertion.
+ * The context is then unusable for good. */
+static inline bool hki_gpu_is_lost(int code) { return code >= 700 && code < 720; }
+
+/* The kernels of codec/kernel.h in one context, and the device memory for their tables and
+ * messages. They all run on one stream, so they can share it. */
+typedef struct hki_gpu_kernels {
+    void *module;
+    void *functions[16]; /* by the codec's number */
+    uint64_t input, output;
+} hki_gpu_kernels;
+
+typedef struct hki_gpu_launch {
+    const hki_codec *codec;
+    uint32_t steps, tiles;
+    const void *input; /* host memory, which begins with the table */
+    void *output;
+    size_t input_bytes, output_bytes;
+} hki_gpu_launch;
 
 /* Returns the name of a function that the program's driver lacks, or NULL. */
 const char *hki_gpu_load_driver(void);
@@ -43,6 +66,12 @@ bool hki_gpu_pin(hki_gpu *, void *memory, size_t bytes);
 bool hki_gpu_unpin(hki_gpu *, void *memory);
 /* Queues a copy on the stream of that direction. It may block if the host memory is not pinned. */
 bool hki_gpu_copy(hki_gpu *, hki_direction, void *to, const void *from, size_t bytes);
+
+/* Loads the kernels, with `bytes` for each of `input` and `output`. Leaves nothing if it fails. */
+bool hki_gpu_load(hki_gpu *, hki_gpu_kernels *, size_t bytes);
+bool hki_gpu_unload(hki_gpu *, hki_gpu_kernels *);
+/* Queues a copy of the input, the kernel, and a copy of the output on the stream HKI_TO_HOST. */
+bool hki_gpu_run(hki_gpu *, const hki_gpu_kernels *, const hki_gpu_launch *);
 
 bool hki_gpu_is_capturing(hki_gpu *, void *stream, bool *capturing);
 /* Records an event on a stream. Creates the event first if *event is NULL. */

@@ -11,7 +11,8 @@
 
 struct hki_pinning {
     hki_gpu gpu; /* only the context, and the thread's own error */
-    void *memory;
+    void *memory; /* NULL: it loads `kernels` */
+    hki_gpu_kernels kernels;
     size_t bytes;
     bool pinned;
     pthread_t thread;
@@ -23,8 +24,12 @@ struct hki_pinning {
 static void *pin_or_unpin(void *arg)
 {
     hki_pinning *p = arg;
-    p->pinned = p->pinned ? !hki_gpu_unpin(&p->gpu, p->memory)
-                          : hki_gpu_pin(&p->gpu, p->memory, p->bytes);
+    if (p->memory)
+        p->pinned = p->pinned ? !hki_gpu_unpin(&p->gpu, p->memory)
+                              : hki_gpu_pin(&p->gpu, p->memory, p->bytes);
+    else
+        p->pinned = p->pinned ? !hki_gpu_unload(&p->gpu, &p->kernels)
+                              : hki_gpu_load(&p->gpu, &p->kernels, p->bytes);
     if (atomic_exchange(&p->ended, true)) hki_free(p);
     return NULL;
 }
@@ -60,6 +65,13 @@ hki_pinning *hki_pinning_start(const hki_gpu *gpu, void *memory, size_t bytes)
     hki_free(p);
     return NULL;
 }
+
+hki_pinning *hki_pinning_start_loading(const hki_gpu *gpu, size_t bytes)
+{
+    return hki_pinning_start(gpu, NULL, bytes);
+}
+
+const hki_gpu_kernels *hki_pinning_kernels(const hki_pinning *p) { return &p->kernels; }
 
 bool hki_pinning_test(const hki_pinning *p, const char **error)
 {

@@ -7,7 +7,6 @@
 #include "exec/operands.h"
 #include "exec/step.h"
 
-#include <float.h>
 #include <math.h>
 #include <string.h>
 
@@ -64,10 +63,8 @@ static void add_residual(float *sum, const float *v, const float *residual, size
 }
 static void keep_residual(float *residual, const float *sum, const float *decoded, size_t n)
 {
-    for (size_t i = 0; i < n; i++) {
-        const float lost = sum[i] - decoded[i];
-        residual[i] = fabsf(lost) <= FLT_MAX ? lost : 0;
-    }
+    for (size_t i = 0; i < n; i++)
+        residual[i] = hki_codec_residual(sum[i], decoded[i]);
 }
 
 static void measure(hki_encoded *c, const float *v, const float *decoded, size_t n)

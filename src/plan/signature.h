@@ -27,6 +27,7 @@
 enum { HKI_PREMUL_SUM = 0xfd, HKI_USER_OP, HKI_NO_REDUCTION };
 
 #define HKI_ON_GPU 0x80 /* in hki_signature.wire: the call's buffers are on a GPU */
+#define HKI_GPU_CODEC 2 /* inverted in hki_signature.algorithm: the codec runs there too */
 
 #define HKI_PAIRWISE 1 /* as hki_signature.reduction of a call with hki_call.pair_type */
 

@@ -167,7 +167,6 @@ static void give_unsupported_options(gpu_rank *r)
     options = r->options;
     options.wire = "int8";
     options.residual = gpu_allocate(r, COUNT * sizeof *x, 0);
-    GPU_EXPECT(r, sum(r, x, x, &options), HK_UNSUPPORTED, "residual");
     GPU_EXPECT(r, sum(r, host, host, &options), HK_UNSUPPORTED, "residual");
     const size_t counts[] = {1, 1};
     const size_t *on_gpu = (const size_t *)(void *)options.residual;

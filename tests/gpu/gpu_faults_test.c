@@ -238,7 +238,7 @@ static const driver_function functions[] = {
     {.name = "cuPointerGetAttributes"},
     {.name = "cuDeviceGet"},
     {.name = "cuDevicePrimaryCtxRetain"},
-    {.name = "cuStreamCreate"},
+    {.name = "cuStreamCreateWithPriority"},
     {.name = "cuMemHostRegister", .pins = true},
     {.name = "cuStreamIsCapturing"},
     {.name = "cuEventCreate"},
@@ -373,6 +373,35 @@ static void test_persistent_driver_error(void **state)
         fail_each_call(kind, true);
 }
 
+/* ---- A failed kernel */
+
+/* The victim lives on, and its first call after the assertion fails in job->arg. */
+static void lose_gpu(gpu_rank *r)
+{
+    hk_request *requests[2] = {NULL, NULL};
+    transfer t;
+    prepare(r, ALL_REDUCE, 3, &t);
+    GPU_OK(r, finish(start(r, &t, requests), requests));
+    gpu_barrier(r);
+    if (r->rank) cuda.mock_cuda_fail_function(r->job->arg, 1, CUDA_ERROR_ASSERT, true);
+    const hk_status status = finish(start(r, &t, requests), requests);
+    GPU_EXPECT(r, status, r->rank ? HK_SYSTEM : HK_PEER_LOST, "CUDA_ERROR_ASSERT");
+    GPU_EXPECT(r, status, status, "rank 1");
+    gpu_barrier(r);
+    gpu_destroy_broken(r);
+    r->may_leak_driver_objects = r->rank;
+    cuda.mock_cuda_fail(0, ERROR, false);
+}
+
+static void test_device_side_assert(void **state)
+{
+    static const char *const first[] = {"cuPointerGetAttributes", "cuEventRecord"};
+    GPU_NEEDS_MOCK("fault injection");
+    for (size_t i = 0; i < HKI_COUNT(first); i++)
+        gpu_run((gpu_job){lose_gpu, first[i], .ranks = 2, .processes = true,
+                          .config.timeout_us = 10000000});
+}
+
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
@@ -381,6 +410,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(test_no_copies_after_failure),
         cmocka_unit_test(test_one_driver_error),
         cmocka_unit_test(test_persistent_driver_error),
+        cmocka_unit_test(test_device_side_assert),
     };
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -187,6 +187,7 @@ static void check_counters(const gpu_rank *r, int ranks, const mock_cuda_counter
     if (r->may_leak_driver_objects) return;
     GPU_CHECK(r, after.peak_pinned_bytes - before->pinned_bytes <= pools * r->job->pool_bytes);
     GPU_CHECK(r, after.streams == before->streams);
+    GPU_CHECK(r, after.modules == before->modules);
     GPU_CHECK(r, after.events == before->events);
     GPU_CHECK(r, after.pinned_bytes == before->pinned_bytes);
     GPU_CHECK(r, after.context_retains == before->context_retains);
@@ -214,6 +215,8 @@ static void run_process(const gpu_job *job, int first, pthread_barrier_t *barrie
     start_driver(job);
     set("HOCKET_RANK", first);
     set("HOCKET_RANKS", job->ranks);
+    if (job->hosts) set("HOCKET_HOST_KEY", job->hosts[first]);
+    if (job->sites) set("HOCKET_SITE", job->sites[first]);
     GPU_OK(ranks, job->processes ? hk_comm_create_env(comms, &job->config)
                                  : hk_comm_create_local_config(comms, n, &job->config));
     for (int i = 0; i < n; i++) {

@@ -32,6 +32,7 @@ typedef struct gpu_job {
     int ranks;
     bool processes;            /* default: ranks are threads of one process */
     const char *transport;     /* default: HOCKET_TEST_NETWORK, or else shared memory */
+    const char *hosts, *sites; /* of ranks that are processes, a digit each; default: one host */
     size_t pool_bytes;         /* default: the smallest pool */
     size_t arena_bytes;        /* device memory of each rank; default: 2 MiB */
     bool stream_ordered_arena; /* from cuMemAllocAsync, so that it belongs to no context */

@@ -29,6 +29,7 @@ enum { MOCK_CUDA_DEVICES = 2 };
 
 typedef struct mock_cuda_counters {
     uint64_t streams, events;   /* created and not destroyed */
+    uint64_t modules;           /* likewise */
     uint64_t context_retains;   /* not yet released, over all devices */
     uint64_t device_bytes;      /* allocated, including managed memory */
     uint64_t pinned_bytes;      /* registered or allocated */

@@ -20,6 +20,9 @@
  *  cuMemHostUnregister        Takes the registered base address. It unmaps the range, so no
  *                             queued copy may still need it.
  *  cuMemFree                  May synchronize: here, it waits for the context.
+ *  cuModuleLoadData, cuModuleUnload
+ *                             May synchronize: here, they wait for the context.
+ *  cuLaunchKernel             The function belongs to the current context.
  *  cuStreamCreate             Only streams without CU_STREAM_NON_BLOCKING synchronize with the
  *                             legacy default stream (\note_null_stream).
  *  cuStreamDestroy, cuEventDestroy
@@ -125,6 +128,18 @@ void mock_wait_for_context(CUcontext context);
 void mock_cancel_copies(void);
 
 void mock_destroy_streams(CUcontext context);
+
+/* ---- mock_module.c and mock_memory.c, for kernels. */
+
+/* A kernel runs each block of its grid in one thread. */
+typedef void mock_kernel(uint64_t argument);
+extern _Thread_local uint32_t mock_block_x, mock_block_y;
+
+/* Makes a kernel known to cuModuleGetFunction. Call it from a constructor. */
+void mock_add_kernel(const char *name, mock_kernel *);
+
+/* Returns the CPU address of these bytes, and aborts unless they are within one allocation. */
+void *mock_kernel_memory(uint64_t address, size_t bytes);
 
 /* ---- mock_event.c. The caller holds the lock. */
 

@@ -343,4 +343,12 @@ void *mock_cuda_backing(const void *pointer)
     return backing;
 }
 
+void *mock_kernel_memory(uint64_t address, size_t bytes)
+{
+    void *backing;
+    pthread_mutex_lock(&mock_lock);
+    if (mock_unlock(find_backing(address, bytes, &backing))) abort();
+    return backing;
+}
+
 void mock_cuda_place(void *address) { next_address = address; }

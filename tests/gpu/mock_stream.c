@@ -345,6 +345,11 @@ CUresult cuStreamCreate(CUstream *phStream, unsigned Flags)
     MOCK_LOCKED(create_user_stream(phStream, Flags));
 }
 
+CUresult cuStreamCreateWithPriority(CUstream *phStream, unsigned flags, int priority)
+{
+    MOCK_LOCKED(create_user_stream(phStream, flags));
+}
+
 CUresult cuStreamDestroy(CUstream hStream) { MOCK_LOCKED(destroy_user_stream(hStream)); }
 CUresult cuStreamQuery(CUstream hStream) { MOCK_LOCKED(query_stream(hStream, false)); }
 CUresult cuStreamSynchronize(CUstream hStream) { MOCK_LOCKED(query_stream(hStream, true)); }

@@ -27,15 +27,25 @@ static void lay_out(hki_staging *s, size_t pool_bytes)
     HKI_ASSERT(at == s->pool + pool_bytes);
 }
 
-static hk_status driver_error(const hki_gpu *gpu, char error[160])
+static void record_fault(hki_tasks *tasks, int gpu, const char *error)
 {
+    hki_staging *s = tasks->staging;
+    if (hki_stopped(tasks)) return;
+    snprintf(s->reason, sizeof s->reason, "failed on GPU %d: %s", gpu, error);
+    hki_record_own_fault(tasks, s->reason);
+}
+
+/* A call on a lost GPU cannot be repeated, so the other ranks must not wait for it. */
+static hk_status driver_error(hki_tasks *tasks, const hki_gpu *gpu, char error[160])
+{
+    if (hki_gpu_is_lost(gpu->code)) record_fault(tasks, gpu->ordinal, gpu->error);
     snprintf(error, 160, "the CUDA driver failed on GPU %d: %s", gpu->ordinal, gpu->error);
     return HK_SYSTEM;
 }
 
-static hk_status stream_error(const hki_gpu *gpu, char error[160])
+static hk_status stream_error(hki_tasks *tasks, const hki_gpu *gpu, char error[160])
 {
-    if (!gpu->invalid_handle) return driver_error(gpu, error);
+    if (gpu->code != HKI_GPU_INVALID_HANDLE) return driver_error(tasks, gpu, error);
     snprintf(error, 160,
              "the buffers are on GPU %d, but options.stream is no stream of their context "
              "(CUDA_ERROR_INVALID_HANDLE): pass a stream of that GPU",
@@ -47,6 +57,12 @@ static hk_status no_memory(char error[160])
 {
     snprintf(error, 160, "out of memory for staging GPU buffers");
     return HK_NO_MEMORY;
+}
+
+static hk_status no_thread(char error[160])
+{
+    snprintf(error, 160, "cannot start a thread to prepare for GPU buffers: check `ulimit -u`");
+    return HK_SYSTEM;
 }
 
 static hk_status open_staging(hki_tasks *tasks, char error[160])
@@ -84,6 +100,7 @@ static void close_device(hki_staging_device *device)
         device->free = op->next;
         hki_gpu_destroy_event(&device->gpu, op->event);
         hki_free(op->arrays);
+        hki_free(op->owners);
         hki_free(op->backlog.at);
         hki_free(op);
     }
@@ -101,8 +118,12 @@ void hki_staging_unpin(hki_tasks *tasks)
     if (!s || !s->pinning) return;
     hki_lock_give(&tasks->engine->lock);
     if (hki_staging_busy(tasks)) hki_staging_flush(tasks);
-    s->abandoned |= !hki_pinning_end(s->pinning, !hki_staging_busy(tasks), hki_now_us() + UNPIN_US);
+    const bool is_free = !hki_staging_busy(tasks);
+    const uint64_t deadline_us = hki_now_us() + UNPIN_US;
+    s->abandoned |= !hki_pinning_end(s->pinning, is_free, deadline_us);
     s->pinning = NULL;
+    for (hki_staging_device *device = s->devices; device; device = device->next)
+        if (device->loading) s->abandoned |= !hki_pinning_end(device->loading, is_free, deadline_us);
     hki_lock_take(&tasks->engine->lock);
 }
 
@@ -127,17 +148,17 @@ void hki_staging_close(hki_tasks *tasks)
 }
 
 /* Finds or adds the device that can copy this memory. */
-static hk_status select_device(hki_staging *s, const hki_location *where,
+static hk_status select_device(hki_tasks *tasks, const hki_location *where,
                                hki_staging_device **found, char error[160])
 {
-    hki_staging_device **at = &s->devices;
+    hki_staging_device **at = &tasks->staging->devices;
     while (*at && !hki_gpu_serves(&(*at)->gpu, where))
         at = &(*at)->next;
     if (!*at) {
         hki_staging_device *device = hki_alloc(sizeof *device);
         if (!device) return no_memory(error);
         if (!hki_gpu_open(&device->gpu, where)) {
-            const hk_status status = driver_error(&device->gpu, error);
+            const hk_status status = driver_error(tasks, &device->gpu, error);
             close_device(device);
             return status;
         }
@@ -157,15 +178,31 @@ static hk_status prepare(hki_tasks *tasks, const hki_location *where, hki_stagin
         return status;
     }
     hki_staging *s = tasks->staging;
-    status = select_device(s, where, device, error);
+    status = select_device(tasks, where, device, error);
     if (status || s->pinning || where->host_access) return status;
     if (!s->pool) status = allocate_pool(tasks, error);
     if (status) return status;
     s->pin_deadline_us = hki_now_us() + PIN_US;
     s->pinning = hki_pinning_start(&s->devices->gpu, s->pool, tasks->device_pool_bytes);
-    if (s->pinning) return HK_OK;
-    snprintf(error, 160, "cannot start a thread to pin memory for GPU buffers: check `ulimit -u`");
-    return HK_SYSTEM;
+    return s->pinning ? HK_OK : no_thread(error);
+}
+
+hk_status hki_staging_load_kernels(const hk_request *t, char error[160])
+{
+    hki_staging_device *device = t->staged->device;
+    if (!device->loading)
+        device->loading = hki_pinning_start_loading(&device->gpu, t->tasks->staging->window_bytes);
+    return device->loading ? HK_OK : no_thread(error);
+}
+
+bool hki_staging_kernels_ready(const hk_request *t)
+{
+    const hki_staging_device *device = t->staged->device;
+    const char *error = NULL;
+    const bool has_answered = hki_pinning_test(device->loading, &error);
+    t->tasks->engine->polls |= !has_answered;
+    if (error) record_fault(t->tasks, device->gpu.ordinal, error);
+    return has_answered && !error;
 }
 
 bool hki_staging_pool_ready(hki_tasks *tasks)
@@ -194,7 +231,7 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
     if (status) return status;
     hki_staging *s = tasks->staging;
     hki_gpu *gpu = &device->gpu;
-    if (!hki_gpu_is_capturing(gpu, stream, &capturing)) return stream_error(gpu, error);
+    if (!hki_gpu_is_capturing(gpu, stream, &capturing)) return stream_error(tasks, gpu, error);
     if (capturing) {
         snprintf(error, 160,
                  "options.stream is being captured into a CUDA graph, which cannot hold this "
@@ -211,12 +248,14 @@ hk_status hki_staging_attach(hk_request *t, const hki_location *where, void *str
                        .record = s->records++,
                        .host_access = where->host_access,
                        .arrays = op->arrays,
+                       .owners = op->owners,
+                       .owners_capacity = op->owners_capacity,
                        .backlog = op->backlog};
     if (t->kind != HKI_TASK_COLLECTIVE) op->transfer = (hki_stream_transfer){0};
     t->staged = op;
     s->open++;
     hki_engine_wake(tasks->engine); /* a sleeping thread has to poll from now on */
-    return hki_gpu_record(gpu, &op->event, stream) ? HK_OK : stream_error(gpu, error);
+    return hki_gpu_record(gpu, &op->event, stream) ? HK_OK : stream_error(tasks, gpu, error);
 }
 
 bool hki_staging_poll_stream(hk_request *t)
@@ -235,6 +274,7 @@ void hki_staging_detach(hk_request *t)
     for (int d = 0; t->kind != HKI_TASK_COLLECTIVE && d < HKI_DIRECTIONS; d++)
         for (int b = 0; b < HKI_P2P_BUFFERS; b++)
             if (s->p2p[d][b].owner == t) s->p2p[d][b].owner = NULL;
+    if (t->kind == HKI_TASK_COLLECTIVE && op->windows.whole) hki_cache_unpin(op->windows.whole);
     if (op->polled) { /* then all tasks are failing */
         s->polled = NULL;
         s->polled_end = &s->polled;
@@ -287,11 +327,8 @@ bool hki_staging_busy(hki_tasks *tasks)
 
 bool hki_staging_fail(const hk_request *t)
 {
-    hki_staging *s = t->tasks->staging;
     const hki_gpu *gpu = &t->staged->device->gpu;
-    if (hki_stopped(t->tasks)) return false;
-    snprintf(s->reason, sizeof s->reason, "failed on GPU %d: %s", gpu->ordinal, gpu->error);
-    hki_record_own_fault(t->tasks, s->reason);
+    record_fault(t->tasks, gpu->ordinal, gpu->error);
     return false;
 }
 

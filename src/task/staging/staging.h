@@ -12,8 +12,9 @@
  *
  * A staged collective is one task that runs an ordinary plan per staging chunk, so algorithms
  * and transports know nothing of GPUs. The executor's own chunks are too short for efficient
- * copies. Peers and RDMA read the pool in place. Reductions stay on the CPU: behind a network,
- * each byte crosses the bus anyway. Limit: the CPU cannot run ahead of an operation's last copy.
+ * copies. Peers and RDMA read the pool in place. Exact reductions stay on the CPU: behind a
+ * network, each byte crosses the bus anyway. Codecs run on the GPU: see staging_codec.h. Limit: the
+ * CPU cannot run ahead of an operation's last copy.
  *
  * Managed memory is staged like device memory in two cases. Either the call's other buffer is
  * device memory, or the call has a stream other than NULL and no host buffer. Otherwise the CPU
@@ -36,6 +37,7 @@
 #ifndef HKI_STAGING_H
 #define HKI_STAGING_H
 
+#include "algo/sum_tree.h"
 #include "device/pinning.h"
 #include "task/task.h"
 
@@ -50,6 +52,7 @@ typedef struct hki_staging_device {
     void *buffer_events[HKI_POOL_BUFFERS];
     void *idle_events[HKI_DIRECTIONS]; /* behind the copies of failed operations */
     bool busy[HKI_DIRECTIONS];         /* such copies were still in flight */
+    hki_pinning *loading;              /* of the kernels, from the first call that needs them */
     struct hki_staged *free;
 } hki_staging_device;
 
@@ -75,7 +78,19 @@ typedef struct hki_windows {
     size_t retired; /* windows whose buffers are free again */
     bool running;   /* the task's run is in progress */
     bool compares;  /* the run that compares counts has yet to end */
+    /* With a codec on the GPU; otherwise `whole` is NULL. */
+    hki_entry *whole; /* the call's plan for host memory, pinned. Only its blocks are used */
+    hki_sum_tree tree;
+    uint32_t exchanges; /* of each window */
+    size_t exchanged;   /* of all windows so far */
+    size_t table_bytes;
 } hki_windows;
+
+/* Returns the elements that a block of this length has in window k. */
+static inline size_t hki_window_length(const hki_windows *w, size_t length, size_t k)
+{
+    return hki_min(length - hki_min(length, k * w->width), w->width);
+}
 
 /* The state of a send or receive. */
 typedef struct hki_stream_transfer {
@@ -96,12 +111,21 @@ typedef struct hki_staged {
     bool polled;
     bool host_access; /* see hki_location */
     size_t *arrays;   /* 4 * ranks entries, or NULL */
+    hki_block_owner *owners; /* of the blocks of `windows.whole` */
+    uint32_t owners_capacity;
     hki_store backlog;
     union {
         hki_windows windows;
         hki_stream_transfer transfer;
     };
 } hki_staged;
+
+/* Allocates `arrays` for the call in `windows`. Returns false without memory. */
+static inline bool hki_staged_arrays(hki_staged *op)
+{
+    if (!op->arrays) op->arrays = hki_alloc(sizeof *op->arrays * 4 * op->windows.call.ranks);
+    return op->arrays;
+}
 
 /* Per communicator, from its first call on GPU buffers. */
 typedef struct hki_staging {
@@ -139,6 +163,10 @@ void hki_staging_unpin(hki_tasks *);
 void hki_staging_close(hki_tasks *);
 /* Returns whether copies may use the pool. If not, the engine polls again soon. */
 bool hki_staging_pool_ready(hki_tasks *);
+/* Starts to load the kernels on this task's GPU, unless an earlier call has. */
+hk_status hki_staging_load_kernels(const hk_request *, char error[160]);
+/* Returns whether they are loaded. If not, the engine polls again soon, or has a fault. */
+bool hki_staging_kernels_ready(const hk_request *);
 /* Records a fault for the driver's last error on this task's GPU. Returns false. */
 bool hki_staging_fail(const hk_request *);
 /* Records a buffer's event behind the copies queued so far. Returns false after a fault. */
@@ -157,7 +185,8 @@ static inline bool hki_staging_reached(const hk_request *t, void *event)
 
 /* ---- staging_collective.c */
 /* Gives an attached task the signature and first plan of a valid call. Errors are as above. */
-hk_status hki_staging_plan(hk_request *, const hki_call *, hki_wish, int tag, char error[160]);
+hk_status hki_staging_plan(hk_request *, const hki_call *, hki_wish, const hk_options *,
+                           char error[160]);
 /* Makes progress on a collective that has its channel. HKI_RUN_FAILED is for a failed run only. */
 hki_run_state hki_staging_run(hk_request *);
 

@@ -8,7 +8,7 @@
  * first run only compares the counts, and each pair of ranks then goes on while it has data. A rank
  * without any data cannot tell that the call is on GPUs, and its ordinary plan is that first run.
  */
-#include "task/staging/staging.h"
+#include "task/staging/staging_codec.h"
 
 #include "os/os.h"
 #include "plan/resize.h"
@@ -40,25 +40,19 @@ static size_t length_of(const side_layout *side, uint32_t block)
     return side->counts ? side->counts[block] : side->count;
 }
 
-/* Returns the elements that a block of this length has in window k. */
-static size_t clip(const hki_windows *w, size_t length, size_t k)
-{
-    return hki_min(length - hki_min(length, k * w->width), w->width);
-}
-
 /* ---- Plans */
 
 static const size_t *clip_counts(const hki_windows *w, const size_t *counts, size_t k, size_t *out)
 {
     for (uint32_t r = 0; counts && r < w->call.ranks; r++)
-        out[r] = clip(w, counts[r], k);
+        out[r] = hki_window_length(w, counts[r], k);
     return counts ? out : NULL;
 }
 
 static hki_call window_call(const hki_staging *s, const hki_windows *w, size_t k)
 {
     hki_call c = w->call;
-    c.count = clip(w, c.count, k);
+    c.count = hki_window_length(w, c.count, k);
     c.in_counts = clip_counts(w, c.in_counts, k, s->counts);
     c.out_counts = clip_counts(w, c.out_counts, k, s->counts + c.ranks);
     c.in_displs = c.out_displs = NULL;
@@ -89,8 +83,7 @@ static bool keep_arrays(hki_staged *op, hki_call *c)
 {
     const size_t n = c->ranks;
     if (!hki_op_has_counts(c->op)) return true;
-    if (!op->arrays) op->arrays = hki_alloc(4 * n * sizeof *op->arrays);
-    if (!op->arrays) return false;
+    if (!hki_staged_arrays(op)) return false;
     c->in_counts = keep(c->in_counts, c->ranks, op->arrays);
     c->in_displs = keep(c->in_displs, c->ranks, op->arrays + n);
     c->out_counts = keep(c->out_counts, c->ranks, op->arrays + 2 * n);
@@ -150,10 +143,31 @@ static hk_status plan_ends(hk_request *t, int tag, char error[160])
     return HK_OK;
 }
 
-hk_status hki_staging_plan(hk_request *t, const hki_call *c, hki_wish wish, int tag,
+static hk_status plan_with_kernels(hk_request *t, int tag, char error[160])
+{
+    hki_windows *w = &t->staged->windows;
+    hk_status status = hki_staging_codec_divide(t, tag, error);
+    if (!status) status = hki_staging_load_kernels(t, error);
+    if (status) return status;
+    w->signature = w->whole->signature;
+    w->signature.wire |= HKI_ON_GPU;
+    w->signature.algorithm ^= HKI_GPU_CODEC;
+    w->wish = 0; /* the exchanges are other operations */
+    t->signature = &w->signature;
+    const hki_call first = hki_staging_codec_exchange(t, 0, 0);
+    t->entry = plan(t->tasks, &first, w->wish, tag, &status, error);
+    return t->entry ? HK_OK : status;
+}
+
+hk_status hki_staging_plan(hk_request *t, const hki_call *c, hki_wish wish, const hk_options *o,
                            char error[160])
 {
+    const int tag = o->tag;
     t->staged->windows = (hki_windows){.call = *c, .wish = wish};
+    /* The codec runs where the residual is. */
+    if (c->codec && c->op != HKI_REDUCE &&
+        (!o->residual || hki_device_of(&t->tasks->engine->device, o->residual) != HKI_HOST))
+        return plan_with_kernels(t, tag, error);
     const hk_status status = divide(t->tasks->staging, t->staged, error);
     return status ? status : plan_ends(t, tag, error);
 }
@@ -161,7 +175,10 @@ hk_status hki_staging_plan(hk_request *t, const hki_call *c, hki_wish wish, int 
 /* ---- Copies */
 
 /* A vector is reduced in place. Other operations take one buffer for each side. */
-static size_t buffers_per_window(const hki_windows *w) { return is_vector(&w->call) ? 1 : 2; }
+static size_t buffers_per_window(const hki_windows *w)
+{
+    return is_vector(&w->call) && !w->whole ? 1 : 2;
+}
 
 static size_t depth_of(const hki_windows *w) { return HKI_WINDOW_BUFFERS / buffers_per_window(w); }
 
@@ -189,11 +206,22 @@ static bool copy_range(const hk_request *t, hki_direction d, uint8_t *host, size
                             : hki_gpu_copy(gpu, d, t->out + offset, host, bytes);
 }
 
+/* Queues a stage of a codec. The last one frees the window, and each other fills its message. */
+static bool queue_stage(hk_request *t, size_t k, uint32_t stage)
+{
+    hki_pinned_buffer *sent = buffer_of(t, k, HKI_TO_HOST);
+    hki_pinned_buffer *received = buffer_of(t, k, HKI_TO_DEVICE);
+    if (!hki_staging_codec_queue(t, k, stage, sent->host, received->host))
+        return hki_staging_fail(t);
+    return hki_staging_mark(t, stage < t->staged->windows.exchanges ? sent : received, HKI_TO_HOST);
+}
+
 /* Queues the copies of window k, one for each contiguous range. Returns false after a fault. */
-static bool copy_window(const hk_request *t, size_t k, hki_direction d)
+static bool copy_window(hk_request *t, size_t k, hki_direction d)
 {
     if (!copies(t, d)) return true;
     const hki_windows *w = &t->staged->windows;
+    if (w->whole) return queue_stage(t, k, d == HKI_TO_HOST ? 0 : w->exchanges);
     const side_layout side = side_of(&w->call, d);
     const size_t elem = hki_dtype_size(w->call.dtype);
     hki_pinned_buffer *buffer = buffer_of(t, k, d);
@@ -202,7 +230,7 @@ static bool copy_window(const hk_request *t, size_t k, hki_direction d)
     size_t begin = 0;
     size_t bytes = 0;
     for (uint32_t b = 0; b < side.blocks; packed += length_of(&side, b++)) {
-        const size_t more = clip(w, length_of(&side, b), k) * elem;
+        const size_t more = hki_window_length(w, length_of(&side, b), k) * elem;
         const size_t offset = ((side.displs ? side.displs[b] : packed) + k * w->width) * elem;
         if (more && offset != begin + bytes) {
             if (!copy_range(t, d, host, begin, bytes)) return hki_staging_fail(t);
@@ -217,7 +245,7 @@ static bool copy_window(const hk_request *t, size_t k, hki_direction d)
 }
 
 /* Frees the buffers of windows that are in device memory, and fills them with later windows. */
-static void refill(const hk_request *t)
+static void refill(hk_request *t)
 {
     hki_windows *w = &t->staged->windows;
     while (w->retired < w->ran &&
@@ -236,7 +264,8 @@ static bool plan_window(hk_request *t, const hki_call *c)
     const hki_windows *w = &t->staged->windows;
     hk_status status;
     char error[160];
-    if (t->entry->plan.call.phase == c->phase && hki_plan_has_counts(&t->entry->plan, c))
+    const hki_plan *last = &t->entry->plan;
+    if (last->call.op == c->op && last->call.phase == c->phase && hki_plan_has_counts(last, c))
         return true;
     hki_entry *e = plan(t->tasks, c, w->wish, w->signature.tag, &status, error);
     if (!e) {
@@ -250,21 +279,37 @@ static bool plan_window(hk_request *t, const hki_call *c)
     return true;
 }
 
+/* Returns the window of the next run. With a codec, the windows in flight take turns at each stage,
+ * so that the kernels of one run during the exchanges of the others. */
+static size_t next_window(const hki_windows *w, uint32_t *stage)
+{
+    *stage = 0;
+    if (!w->whole || w->ran == w->total) return w->ran;
+    const size_t first = w->ran - w->ran % depth_of(w);
+    const size_t turn = w->exchanged - first * w->exchanges;
+    const size_t in_flight = hki_min(depth_of(w), w->total - first);
+    *stage = (uint32_t)(turn / in_flight);
+    return first + turn % in_flight;
+}
+
 /* Starts the run of the next window if that has arrived in host memory. */
 static bool begin_window(hk_request *t)
 {
     const hki_windows *w = &t->staged->windows;
-    const size_t k = w->ran;
+    uint32_t stage;
+    const size_t k = next_window(w, &stage);
     if (k == w->fetched) return false;
     const hki_pinned_buffer *in = buffer_of(t, k, HKI_TO_HOST);
     if (copies(t, HKI_TO_HOST) && !hki_staging_reached(t, in->event)) return false;
-    const hki_call c = window_call(t->tasks->staging, w, k);
+    const hki_call c = w->whole ? hki_staging_codec_exchange(t, k, stage)
+                                : window_call(t->tasks->staging, w, k);
     if (!plan_window(t, &c)) return false;
     const hki_encoded earlier = t->run.coding;
-    hki_task_begin_run(t, in->host, buffer_of(t, k, HKI_TO_DEVICE)->host);
+    hki_task_begin_run(t, in->host, buffer_of(t, k, HKI_TO_DEVICE)->host + w->table_bytes);
     /* Transports match a direct write with its place by the fingerprint. */
-    t->run.fingerprint = hki_mix(t->fingerprint, k) + hki_origin_term(t->origin);
-    if (t->residual) t->run.residual = t->residual + k * w->width;
+    t->run.fingerprint = hki_mix(t->fingerprint, w->whole ? w->exchanged : k) +
+                         hki_origin_term(t->origin);
+    t->run.residual = t->residual && c.codec ? t->residual + k * w->width : NULL;
     if (k) t->run.coding = earlier;
     const size_t in_bytes = hki_in_bytes(&c);
     const size_t out_bytes = hki_out_bytes(&c);
@@ -288,6 +333,17 @@ static bool begin_next_run(hk_request *t)
     return true;
 }
 
+/* Hands the window of a finished run back to the GPU. Returns false after a fault. */
+static bool end_window(hk_request *t)
+{
+    hki_windows *w = &t->staged->windows;
+    uint32_t stage;
+    const size_t k = next_window(w, &stage);
+    w->exchanged++;
+    if (stage + 1 < w->exchanges) return queue_stage(t, k, stage + 1);
+    return copy_window(t, w->ran++, HKI_TO_DEVICE);
+}
+
 hki_run_state hki_staging_run(hk_request *t)
 {
     hki_tasks *tasks = t->tasks;
@@ -295,7 +351,8 @@ hki_run_state hki_staging_run(hk_request *t)
     hki_windows *w = &op->windows;
     if (!op->queried) op->queried = hki_task_clear(t);
     if (op->queried && !op->ready)
-        op->ready = hki_staging_pool_ready(tasks) && hki_staging_reached(t, op->event);
+        op->ready = hki_staging_pool_ready(tasks) && (!w->whole || hki_staging_kernels_ready(t)) &&
+                    hki_staging_reached(t, op->event);
     while (op->ready) {
         refill(t);
         if (hki_stopped(tasks)) break;
@@ -305,7 +362,7 @@ hki_run_state hki_staging_run(hk_request *t)
                                                          : hki_task_run_steps(t);
         if (state != HKI_RUN_DONE) return state;
         w->running = false;
-        if (!w->compares && !copy_window(t, w->ran++, HKI_TO_DEVICE)) break;
+        if (!w->compares && !end_window(t)) break;
         w->compares = false;
     }
     return HKI_RUN_BLOCKED;
