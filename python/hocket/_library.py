@@ -145,6 +145,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_release_memory": (_I, [_P, _P, c_size_t, c_uint64]),
     "hk_tool_request_holds_back": (None, [_P]),
     "hk_tool_set_parent": (_I, [_P, _P, _P]),
+    "hk_tool_check_ranks": (_I, [_P]),
     "hk_tool_host_of": (c_int, [_P, c_int]),
     "hk_tool_site_of": (ctypes.c_uint32, [_P, c_int, _P]),
     "hk_tool_codec": (c_char_p, [_P, c_char_p, c_char_p, _P]),

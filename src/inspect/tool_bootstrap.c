@@ -38,6 +38,18 @@ HK_API hk_status hk_tool_set_parent(hk_comm *comm, hk_comm *parent, const int *r
     return ok ? HK_OK : hki_error(comm, HK_NO_MEMORY, "out of memory for a group");
 }
 
+HK_API hk_status hk_tool_check_ranks(hk_comm *comm)
+{
+    hk_status status = hki_comm_usable(comm);
+    if (status) return status;
+    hki_lock_take(&comm->engine->lock);
+    hki_comm_check(comm, hki_now_us());
+    hki_failure_check_host(&comm->failure, &comm->tasks, hki_now_us());
+    status = hki_comm_poll_failure(comm, 0);
+    hki_lock_give(&comm->engine->lock);
+    return status;
+}
+
 HK_API int hk_tool_host_of(hk_comm *comm, int rank)
 {
     return (uint32_t)rank < comm->layout->ranks ? (int)comm->layout->host[rank] : -1;

@@ -109,6 +109,24 @@ static void run_cases(gpu_job job)
     gpu_run(job);
 }
 
+/* Few calls, which take each path of each kernel. compute-sanitizer runs them. */
+static void compare_kernels(gpu_rank *r)
+{
+    static const hk_dtype dtypes[] = {HK_F32, HK_BF16, HK_F16};
+    hki_prng own = {(uint64_t)r->rank};
+    for (const hki_codec *const *codec = hki_codecs; *codec; codec++)
+        for (size_t i = 0; i < (hki_codec_bits(*codec) < 16 ? HKI_COUNT(dtypes) : 1); i++)
+            compare(r,
+                    &(codec_case){(*codec)->name, .dtype = dtypes[i], .op = HK_AVG, .count = 15003,
+                                  .offset = 1, .scatters = i == 2, .has_residual = i < 2},
+                    &own);
+}
+
+static void test_each_kernel(void **state)
+{
+    gpu_run((gpu_job){compare_kernels, .ranks = 3, .transport = test_network(), .pool_bytes = POOL});
+}
+
 static void test_one_rank_per_host(void **state)
 {
     run_cases((gpu_job){.ranks = 2, .caller_delay_us = SHORT_DELAY_US});
@@ -200,6 +218,7 @@ static void test_driver_errors(void **state)
 int main(int argc, char **argv)
 {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_each_kernel),
         cmocka_unit_test(test_one_rank_per_host),
         cmocka_unit_test(test_hosts_with_several_ranks),
         cmocka_unit_test(test_sites),

@@ -98,40 +98,72 @@ def _load_test_device() -> None:
         dist.Backend.backend_capability[backend].append(MOCK)
 
 
+def is_real() -> bool:
+    """Returns false on the mock driver, also under the CUDA build of torch."""
+    return device_type() == "cuda" and "MOCK_CUDA_PROFILE" not in os.environ
+
+
+def nccl_variables(rank: int, interface: str) -> dict[str, str]:
+    """NCCL accepts ranks on one GPU only if it takes them for different hosts."""
+    return {"NCCL_HOSTID": f"host{rank}", "NCCL_NET": "Socket", "NCCL_SOCKET_IFNAME": interface}
+
+
 def _rank(
-    rank: int, ranks: int, place: str, body: Callable[..., Any], name: str, bind: bool, *args: Any
+    rank: int,
+    ranks: int,
+    place: str,
+    body: Callable[..., Any],
+    name: str,
+    bind: bool,
+    hosts: str,
+    *args: Any,
 ) -> Any:
     torch.set_num_threads(1)
     if device_type() == MOCK:
         _load_test_device()
     device = torch.device(device_type(), rank % torch.accelerator.device_count())
     torch.accelerator.set_device_index(device)
+    if hosts:
+        os.environ["HOCKET_HOST_KEY"] = hosts[rank]
+    os.environ.update(nccl_variables(rank, os.environ.setdefault("GLOO_SOCKET_IFNAME", "lo")))
+    vars(dist).setdefault("all_gather_single", dist.all_gather_into_tensor)  # before PyTorch 2.13
+    vars(dist).setdefault("reduce_scatter_single", dist.reduce_scatter_tensor)
+    hocket.torch.compress_by_variable()  # as the import of torch does
     if name == "gloo":
         hocket.torch.replace("gloo")
     dist.init_process_group(
-        name.format(device=device.type),
+        name.removeprefix("real ").format(device=device.type),
         f"file://{place}",
-        timedelta(seconds=20),
+        timedelta(seconds=40 if is_real() else 20),
         world_size=ranks,
         rank=rank,
         device_id=device if bind else None,
     )
-    assert _group._backend_for(dist.group.WORLD, device) is not None
+    is_hocket = _group._backend_for(dist.group.WORLD, device) is not None
+    assert is_hocket == (name not in ("nccl", "real gloo"))
     result = body(rank, ranks, device, *args)
     dist.destroy_process_group()
     return result
 
 
 def run(
-    ranks: int, place: Path, body: Callable[..., Any], name: str, *args: Any, bind: bool = False
+    ranks: int,
+    place: Path,
+    body: Callable[..., Any],
+    name: str,
+    *args: Any,
+    bind: bool = False,
+    hosts: str = "",
+    lost: tuple[int, ...] = (),
 ) -> list[Any]:
     """Runs ``body(rank, ranks, device, *args)`` in a default group, and returns the results.
 
-    The backend "gloo" means hocket in its place. ``bind`` passes ``device_id``.
+    The backend "gloo" means hocket in its place, unlike "real gloo". ``bind`` passes ``device_id``.
+    ``hosts`` has a letter for each rank.
     """
     if device_type() == MOCK:
         _library()  # here, outside the time limit of the ranks
-    return launcher.run(ranks, place, _rank, body, name, bind, *args)
+    return launcher.run(ranks, place, _rank, body, name, bind, hosts, *args, lost=lost)
 
 
 def delay(milliseconds: float) -> None:

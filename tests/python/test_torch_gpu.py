@@ -392,7 +392,7 @@ def test_one_notice(tmp_path, capfd):
 def driver_faults(rank, ranks, device):
     class Counters(ctypes.Structure):  # mock_cuda_counters
         _fields_ = [
-            ("_", ctypes.c_uint64 * 8),
+            ("_", ctypes.c_uint64 * 9),
             ("to_host", ctypes.c_uint64),
             ("__", ctypes.c_uint64 * 3),
         ]
@@ -400,8 +400,8 @@ def driver_faults(rank, ranks, device):
     driver = ctypes.CDLL("libcuda.so.1")
     driver.mock_cuda_read_counters.restype = Counters
     x = torch.empty(1000, device=device)
-    driver.mock_cuda_fail_function(b"cuPointerGetAttributes", ctypes.c_uint64(1), 700, False)
-    with pytest.raises(hocket.SystemFailure, match="CUDA_ERROR_ILLEGAL_ADDRESS"):
+    driver.mock_cuda_fail_function(b"cuPointerGetAttributes", ctypes.c_uint64(1), 999, False)
+    with pytest.raises(hocket.SystemFailure, match="CUDA_ERROR_UNKNOWN"):
         dist.all_reduce(x)
 
     driver.mock_cuda_hold_copies(True)
@@ -416,10 +416,22 @@ def driver_faults(rank, ranks, device):
     driver.mock_cuda_hold_copies(False)
 
 
+def failed_kernel(rank, ranks, device):
+    x, driver = torch.empty(1000, device=device), ctypes.CDLL("libcuda.so.1")
+    if rank:
+        driver.mock_cuda_fail_function(b"cuPointerGetAttributes", ctypes.c_uint64(1), 700, True)
+    expected = hocket.SystemFailure if rank else hocket.PeerLost
+    with pytest.raises(expected, match="rank 1.*CUDA_ERROR_ILLEGAL_ADDRESS"):
+        dist.all_reduce(x)
+    driver.mock_cuda_fail(ctypes.c_uint64(0), 0, False)
+
+
 def test_driver_faults(tmp_path):
     if gpu_device.device_type() != gpu_device.MOCK:
         pytest.skip("fault injection needs the mock driver")
     run(1, tmp_path, driver_faults, "hocket")
+    (second := tmp_path / "second").mkdir()
+    run(2, second, failed_kernel, "hocket")
 
 
 def refused(rank, ranks, device):

@@ -46,6 +46,9 @@ HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 /* Makes a communicator sum as if hk_comm_create_group had made it from these ranks of `parent`.
  * Without a parent it sums as a whole job does. All its ranks call this before they issue a sum. */
 HK_API hk_status hk_tool_set_parent(hk_comm *, hk_comm *parent, const int *ranks);
+/* For a caller that waits for ranks outside of hocket. Returns the communicator's status, after
+ * breaking it if another rank has reported a failure, or one of this host has crashed. */
+HK_API hk_status hk_tool_check_ranks(hk_comm *);
 /* Returns the number of a rank's host, or -1 if there is no such rank. */
 HK_API int hk_tool_host_of(hk_comm *, int rank);
 typedef struct hk_tool_site {

@@ -16,7 +16,8 @@ from torch.utils._pytree import tree_leaves, tree_map
 
 OPERATORS = """fill_ add add_ sub sub_ mul mul_ div div_ addmm mm sum mean tanh tanh_backward pow
 cat index_select index_fill_ index_copy_ ne eq any all abs isnan neg maximum minimum _chunk_cat
-split_with_sizes_copy _foreach_add_ _foreach_copy_ take arange linalg_vector_norm"""
+split_with_sizes_copy _foreach_add_ _foreach_copy_ take arange linalg_vector_norm ne_ addmm_
+_foreach_zero_ zero_"""
 
 _library = torch.library.Library("aten", "IMPL")
 _backing = ctypes.CDLL("libcuda.so.1").mock_cuda_backing

@@ -7,6 +7,7 @@ from datetime import timedelta
 import host_kernels
 import pytest
 import ranks as launcher
+import test_torch_gpu_gradient_wire as wire
 import test_torch_gpu_training as training
 import torch
 import torch.distributed as dist
@@ -56,6 +57,20 @@ def test_training(tmp_path, capfd, method):
 
     for losses in compare(tmp_path, capfd, program):
         assert losses[-1] < losses[0]
+
+
+@pytest.mark.parametrize(
+    "hosts, codec, programs",
+    [
+        ("ab", "fp8", wire.EVERYTHING),
+        ("aabb", "fp8", wire.EVERYTHING),
+        ("aab", "fp8", (wire.ddp, wire.sharded)),
+        ("abba", "lowrank", (wire.ddp, wire.overlap)),
+    ],
+)
+def test_compression_beside_gloo(tmp_path, monkeypatch, capfd, hosts, codec, programs):
+    launch = wire.launcher("real gloo")
+    wire.check_programs(launch, tmp_path, monkeypatch, capfd, hosts, codec, programs)
 
 
 def collectives(rank, ranks, device):

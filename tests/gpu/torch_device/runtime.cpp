@@ -160,7 +160,7 @@ class Guard final : public c10::impl::DeviceGuardImplInterface {
     }
     void *getStreamNativeHandle(const c10::Stream stream) const override
     {
-        return Context(stream).handle;
+        return stream.id() ? Context(stream).handle : nullptr; // also after a driver error
     }
     void synchronizeStream(const c10::Stream &stream) const override
     {

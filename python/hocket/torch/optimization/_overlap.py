@@ -5,6 +5,9 @@ Limit: HSDP's all_reduce overlaps, but not the reduce_scatter before it. A layer
 blocks if the program could see its buffer. Examples are an optimizer in backward, a custom
 collective, and a gradient's `to_local()` that is kept for the next pass.
 
+On GPUs it does the same for the reductions that HOCKET_GRADIENT_WIRE takes from NCCL, since waiting
+for hocket blocks the CPU.
+
 Nothing overlaps if each rank has one CPU and a measured 4 Gbit/s or more in a LAN, because a
 transfer then leaves little CPU time to compute.
 """
@@ -41,6 +44,9 @@ NEEDS: _patches.Needs = {
 }
 
 agreed = WeakTable()  # the communicators of which every rank has this optimization
+blocking_groups = WeakTable()  # those whose GPU gradients hocket has compressed
+_serves_gpus = False
+_compare_ranks: Callable[[], None] | None = None  # set if it serves CPUs
 
 
 def _handle(group: Any) -> Any:
@@ -66,6 +72,10 @@ def _leaves_cpu_idle(group: Any) -> bool:
     )
 
 
+def _deferral_pays(layer: Any, group: Any) -> bool:
+    return _leaves_cpu_idle(group) if layer.device.type == "cpu" else group in blocking_groups
+
+
 def _is_builtin(layer: Any, collective: str) -> bool:
     comm = getattr(layer, f"_{collective}_comm", None)
     return comm is None or type(comm).__module__.startswith("torch.")
@@ -82,10 +92,14 @@ class _Model:
         by_group: dict[Any, Prefetcher] = {}
         for state in states:
             for layer in getattr(state, "_fsdp_param_groups", None) or [state._fsdp_param_group]:
-                if layer is None or layer.device.type != "cpu":
+                if layer is None:
                     continue
                 shards = getattr(layer.mesh_info, "shard_process_group", None)
                 replicas = getattr(layer.mesh_info, "replicate_process_group", None)
+                if layer.device.type != "cpu" and _serves_gpus:
+                    self.reducing[layer] = [shards, replicas]
+                if layer.device.type != "cpu" or not _compare_ranks:
+                    continue
                 if _network_routes(shards):
                     prefetcher = Prefetcher(shards, functools.partial(_leaves_cpu_idle, shards))
                     self.prefetchers[layer] = by_group.setdefault(shards, prefetcher)
@@ -142,7 +156,8 @@ def _post_backward(model: _Model, layer: Any, original: Callable[[], Any]) -> No
     while layer in model.reductions or len(model.reductions) >= MAX_REDUCTIONS:
         model.finish_oldest()
     is_builtin = _is_builtin(layer, "reduce_scatter") and _is_builtin(layer, "all_reduce")
-    pays = any(map(_leaves_cpu_idle, model.reducing.get(layer, ())))  # a rate may be known by now
+    # A rate may be known by now.
+    pays = any(_deferral_pays(layer, group) for group in model.reducing.get(layer, ()))
     if not (pays and is_builtin and can_defer(layer)):
         original()
         return
@@ -194,7 +209,7 @@ def _patch_passes() -> None:
     _fsdp_distributed.install()
 
 
-def _begin_forward(root: Any, compare_ranks: Callable[[], None]) -> None:
+def _begin_forward(root: Any) -> None:
     context, states = root._comm_ctx, root._state_ctx.all_states
     if not hasattr(context, "_hocket_model"):
         model = _Model(states)
@@ -203,7 +218,8 @@ def _begin_forward(root: Any, compare_ranks: Callable[[], None]) -> None:
         return
     _patch_passes()
     model.end_forward()  # an exception may have ended the last pass
-    compare_ranks()
+    if _compare_ranks:
+        _compare_ranks()
     groups = {layer.mesh_info.shard_process_group for layer in model.prefetchers}
     is_agreed = _handle(dist.group.WORLD) in agreed or all(_handle(g) in agreed for g in groups)
     model.prefetches = is_agreed and not any(s._states_to_forward_prefetch for s in states)
@@ -215,19 +231,31 @@ def why_untested() -> str | None:
     return f"torch {torch.__version__} is not tested with it: use {RELEASES[0]} to {RELEASES[-1]}"
 
 
-def install(compare_ranks: Callable[[], None]) -> str | None:
-    """Returns why it is not available. ``compare_ranks`` brings ``agreed`` up to date."""
-
+@functools.cache
+def _patch_root() -> None:
     def with_begin(original: Callable[..., Any], _name: str) -> Callable[..., Any]:
         def _root_pre_forward(state: Any, *args: Any) -> Any:
             result = original(state, *args)
             if not torch.compiler.is_compiling() and state._state_ctx.iter_forward_root is state:
-                _begin_forward(state, compare_ranks)
+                _begin_forward(state)
             return result
 
         return _root_pre_forward
 
+    _patches.apply("fsdp_root", with_begin)
+
+
+def install(compare_ranks: Callable[[], None]) -> str | None:
+    """Returns why it is not available. ``compare_ranks`` brings ``agreed`` up to date."""
+    global _compare_ranks
     if not (reason := why_untested() or _patches.why_missing(NEEDS)):
-        _patches.apply("fsdp_root", with_begin)
+        _compare_ranks = compare_ranks
+        _patch_root()
         hints.update(ERROR_HINTS)
     return reason
+
+
+def install_for_gpus() -> None:
+    global _serves_gpus
+    if _serves_gpus := not (why_untested() or _patches.why_missing(NEEDS)):
+        _patch_root()

@@ -23,10 +23,11 @@ from ..backend._group import Options, process_group_of
 from ..backend._registry import is_cuda_build
 from ..base._behavior import GLOO, HOCKET, Behavior
 from ..optimization import _switch
+from ..training import _beside
 
 DEFAULT_TIMEOUT = timedelta(minutes=30)  # as Gloo's
 # They construct Gloo where it is meant to stay: inside original(), for GPUs, and for DETAIL.
-_REAL_GLOO_CALLERS = ("torch.distributed.distributed_c10d", _create.__name__)
+_REAL_GLOO_CALLERS = ("torch.distributed.distributed_c10d", _create.__name__, _beside.__name__)
 
 
 def _new_backend(description: Any, options: Options | None, behavior: Behavior) -> Any:

@@ -5,6 +5,8 @@ The codec is an argument of those reductions, so no other call can get it. Each 
 only on the variable, the communicator and the model. Ranks whose variables select different codecs
 make different calls, which raises Mismatch.
 
+GPU gradients of a group on NCCL or Gloo take the communicators of _beside.py.
+
 int8 rounds values below 1/254 of their block's largest to zero, and fp8 those below 1/458,752. So
 under int8, rank 0 warns if a parameter loses most of its nonzero gradients in one of the first
 steps. wire_hook skips the same parameters as the variable, and types that its codec would not
@@ -21,7 +23,7 @@ import math
 import os
 import weakref
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
@@ -31,18 +33,26 @@ from ... import _values
 from ..._weak import WeakTable
 from .. import _patches
 from .._errors import Invalid, Mismatch
-from ..backend._group import _backend_for
+from ..backend._group import _backend_for, backend_of
 from ..extension._build_lock import report
-from ..optimization import _fsdp_distributed
+from ..optimization import _fsdp_distributed, _overlap
+from ._beside import NEEDS_NATIVE, backend_beside, close_all
 from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
+from ._last_bucket import PendingBuckets
 from ._low_rank import CODEC, LowRank, overlapping_buckets
 from ._power_sgd import MAX_RANK
 from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings
+from ._two_level import Reduction
 from ._wire import is_small, shortens
 
 VARIABLE = "HOCKET_GRADIENT_WIRE"
 _CPU = torch.device("cpu")
 _OWN_HOOK = "the program has its own communication hook"
+_NOT_HOCKET = "the backend is not hocket: set HOCKET_REPLACE=gloo"
+_UNKNOWN_SIBLINGS = (
+    "other groups may have replicas of the gradients, and their hosts are unknown: "
+    "use the backend 'cpu:hocket,cuda:nccl'"
+)
 _FSDP_NEEDS: _patches.Needs = dict(
     [(_patches.PATCHES["fsdp_reductions"].names[0], ()), _patches.FRAMES["fsdp_gradients"][:2]]
 )
@@ -71,17 +81,35 @@ def _decline(what: str, reason: str) -> None:
 
 
 def _has_siblings(group: Any) -> bool:
-    return has_siblings(_backend_for(group, _CPU))
+    if backend := backend_of(group):
+        return has_siblings(backend)
+    return bool(2 * group.size() <= dist.get_world_size())
 
 
 def _name(wire: str) -> str:
     return "fp8" if wire == "auto" else wire
 
 
-def _select(what: str, group: Any, wire: str) -> str | None:
+def _backend(group: Any, device: torch.device, has_replicas: bool) -> Any:
+    """Returns what reduces these gradients, or why nothing does."""
+    if backend := _backend_for(group, device):
+        return backend if device.type == "cpu" or backend.is_native else NEEDS_NATIVE
+    if device.type == "cpu":
+        return _NOT_HOCKET
+    if group.size() == 1:
+        return "the group has one rank"
+    if not has_replicas:
+        return backend_beside(group, device)
+    # NCCL's order of summation is unknown, and the codec would amplify a difference.
+    if (backend := _backend_for(group, _CPU)) and _backend_for(dist.group.WORLD, _CPU):
+        return backend if backend.is_native else NEEDS_NATIVE
+    return _UNKNOWN_SIBLINGS
+
+
+def _select(what: str, backend: Any, wire: str) -> str | None:
     """Returns the codec, or says why there is none. ``what`` ends in the name of the collective."""
-    if (backend := _backend_for(group, _CPU)) is None:
-        _decline(what, "the backend is not hocket: set HOCKET_REPLACE=gloo")
+    if backend is None or isinstance(backend, str):
+        _decline(what, backend or _NOT_HOCKET)
     elif (handle := backend._handle).at:
         op, why = what.split()[-1].encode(), ctypes.c_char_p()
         if handle.lib.hold.hk_tool_codec(handle.at, op, wire.encode(), ctypes.byref(why)):
@@ -90,26 +118,31 @@ def _select(what: str, group: Any, wire: str) -> str | None:
     return None
 
 
-def _codec(what: str, group: Any, tensor: Tensor, has_replicas: bool) -> str | None:
-    """With replicas, all sibling groups get the same answer, whatever their own links are."""
-    if not tensor.is_cpu:
-        _decline(what, "the gradients are not on the CPU")
-        return None
-    if not has_replicas:
-        return _select(what, group, _wire)
-    if are_placed_differently(_backend_for(group, _CPU)):
-        return _name(_wire)  # even uncompressed, they need the same order of summation
-    codec = _select(what, dist.group.WORLD, _wire)
-    return codec and _select(what, group, codec)
+class _Route(NamedTuple):
+    backend: Any
+    codec: str
 
 
-def _codec_for_buffer(what: str, group: Any, buffer: Tensor, has_replicas: bool) -> str | None:
-    codec = _codec(what, group, buffer, has_replicas)
-    if codec and (buffer.is_sparse or not shortens(codec, buffer.dtype)):
+def _route(what: str, group: Any, tensor: Tensor, has_replicas: bool) -> _Route | None:
+    """With replicas, all sibling groups get the same codec, whatever their own links are."""
+    backend = _backend(group, tensor.device, has_replicas)
+    if not has_replicas or isinstance(backend, str):
+        codec = _select(what, backend, _wire)
+    elif are_placed_differently(backend):
+        codec = _name(_wire)  # even uncompressed, they need the same order of summation
+    else:
+        codec = _select(what, backend_of(dist.group.WORLD), _wire)
+        codec = codec and _select(what, backend, codec)
+    return _Route(backend, codec) if codec else None
+
+
+def _route_of_buffer(what: str, group: Any, buffer: Tensor, has_replicas: bool) -> _Route | None:
+    route = _route(what, group, buffer, has_replicas)
+    if route and (buffer.is_sparse or not shortens(route.codec, buffer.dtype)):
         kind = "sparse tensors" if buffer.is_sparse else buffer.dtype
-        _decline(f"{what} of {kind}", f"{codec} does not apply to that type")
+        _decline(f"{what} of {kind}", f"{route.codec} does not apply to that type")
         return None
-    return codec
+    return route
 
 
 def _warn_of_underflow(output: Tensor, source: Tensor, layout: Sequence[Gradient]) -> None:
@@ -125,18 +158,18 @@ def _warn_of_underflow(output: Tensor, source: Tensor, layout: Sequence[Gradient
 def _reduce(
     what: str,
     group: Any,
-    codec: str,
+    route: _Route,
     output: Tensor,
     source: Tensor,
     layout: Sequence[Gradient],
     op: Any,
 ) -> Any:
     """Starts a reduce_scatter that overwrites ``source``, or an all_reduce if it is ``output``."""
-    backend: Any = _backend_for(group, _CPU)
+    backend, codec = route
     if any(gradient.has_replicas for gradient in layout):
         if is_unlike := are_placed_differently(backend):
             _decline(f"some gradients in {what}", UNLIKE)
-        own = _select(what, group, _wire) if is_unlike else codec
+        own = _select(what, backend, _wire) if is_unlike else codec
         parts = by_parameter(output, source, layout, own, group.rank(), exact_replicas=is_unlike)
     else:
         parts = fused(output, source, layout, codec, group.rank())
@@ -171,6 +204,7 @@ class _Hook:
         self._active_ranks = 0
         self._last_index = math.inf
         self.low_rank = low_rank
+        self._pending = PendingBuckets()
 
     def _divisor(self, bucket: Any, is_in_backward: bool) -> int:
         """DDP does not tell a hook how many ranks have not joined yet."""
@@ -178,7 +212,8 @@ class _Hook:
         if getattr(self.model, "_divide_by_initial_world_size", True):
             return int(group.size())
         if bucket.index() <= self._last_index:  # a new pass, in which DDP may skip bucket 0
-            dist.all_reduce(active := torch.tensor([int(is_in_backward)], device=_CPU), group=group)
+            active = torch.tensor([int(is_in_backward)], device=bucket.buffer().device)
+            dist.all_reduce(active, group=group)
             self._active_ranks = int(active)
         self._last_index = bucket.index()
         return self._active_ranks
@@ -186,27 +221,27 @@ class _Hook:
     def _start(self, bucket: Any, divisor: int) -> Any:
         group, buffer = self.model.process_group, bucket.buffer()
         shared = _has_siblings(group)
-        if not (codec := _codec_for_buffer(_DDP, group, buffer, shared)):
+        if not (route := _route_of_buffer(_DDP, group, buffer, shared)):
             return group.allreduce([buffer.div_(divisor)])
         op = dist.ReduceOp.AVG  # saves a pass over the bucket
         if divisor != group.size() or buffer.dtype is torch.float16:  # whose sums may overflow
             buffer.div_(divisor)
             op = dist.ReduceOp.SUM
-        if registered := getattr(_backend_for(group, _CPU), "_buckets", None):
+        if buffer.is_cpu and (registered := getattr(route.backend, "_buckets", None)):
             registered.see(buffer)
         layout = [
             Gradient(p, p.numel() * (1 + p.is_complex()), shared) for p in bucket.parameters()
         ]
-        return _reduce(_DDP, group, codec, buffer, buffer, layout, op)
+        return _reduce(_DDP, group, route, buffer, buffer, layout, op)
 
     @_naming_the_variable()
     def _start_low_rank(self, low_rank: LowRank, bucket: Any, divisor: int) -> Any:
         group = self.model.process_group
-        if not _codec_for_buffer(_DDP, group, bucket.buffer(), _has_siblings(group)):
+        if not (route := _route_of_buffer(_DDP, group, bucket.buffer(), _has_siblings(group))):
             return low_rank.follow(bucket, group.allreduce([bucket.buffer().div_(divisor)]))
         if not all(map(is_small, bucket.parameters())):
             _say_lossy(_DDP, low_rank.summary)
-        return low_rank.start(bucket, _backend_for(group, _CPU), divisor)
+        return low_rank.start(bucket, route.backend, divisor)
 
     def run(self, bucket: Any) -> Any:
         if self.own is not None:
@@ -216,6 +251,8 @@ class _Hook:
         if self.low_rank:
             return self._start_low_rank(self.low_rank, bucket, divisor)
         work = self._start(bucket, divisor)
+        if isinstance(work, Reduction) or self._pending:
+            return self._pending.add(bucket, work)
         if is_in_backward and bucket.is_last():
             # DDP waits next, but `then` would turn an error such as PeerLost into RuntimeError.
             torch.autograd.Variable._execution_engine.queue_callback(
@@ -229,9 +266,9 @@ def _new_hook(model: Any, parameters: list[Tensor]) -> _Hook | None:
         _decline(_DDP, "torch.compile's python_reducer has no buckets")
         return None
     group = model.process_group
-    if not _codec(_DDP, group, parameters[0], shared := _has_siblings(group)):
+    if not (route := _route(_DDP, group, parameters[0], shared := _has_siblings(group))):
         return None
-    if _factor_rank is None or (shared and are_placed_differently(_backend_for(group, _CPU))):
+    if _factor_rank is None or (shared and are_placed_differently(route.backend)):
         return _Hook(model, None)
     return _Hook(model, LowRank(model, parameters, _factor_rank, shared))
 
@@ -295,11 +332,13 @@ def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: An
         Gradient(p.sharded_param, p.padded_sharded_param_size.numel(), shared and _has_replicas(p))
         for p in found["fsdp_params"]
     ]
-    if not (codec := _codec_for_buffer(what, group, source, any(g.has_replicas for g in layout))):
+    if not (route := _route_of_buffer(what, group, source, any(g.has_replicas for g in layout))):
         return None
     if _factor_rank is not None:
-        _say(f"factors only the gradients of DDP, so FSDP2 and HSDP get {codec}")
-    return _reduce(what, group, codec, output, source, layout, op)
+        _say(f"factors only the gradients of DDP, so FSDP2 and HSDP get {route.codec}")
+    if not source.is_cpu:
+        _overlap.blocking_groups.add(group)
+    return _reduce(what, group, route, output, source, layout, op)
 
 
 def _finish(work: Any, async_op: bool) -> Any:
@@ -344,6 +383,7 @@ def _install() -> None:
             reduce_scatter_single=_reduce_scatter,
             reduce_scatter_tensor=_reduce_scatter,
         )
+        _overlap.install_for_gpus()
     atexit.register(_report_if_unused, missing)
 
 
@@ -381,6 +421,8 @@ def _with_start(original: Callable[[Any], None], _name: str) -> Callable[[Any], 
     def _update_default_pg(group: Any) -> None:
         if group is not None:
             _start(group.rank())
+        else:
+            close_all()
         original(group)  # now, or modules that _start() imports would keep it as a default argument
 
     return _update_default_pg

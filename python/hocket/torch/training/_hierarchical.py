@@ -1,22 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A communication hook for DistributedDataParallel that averages gradients in three phases:
-reduce-scatter within a host, all_reduce of the shards between hosts, all-gather within the host.
-
-NCCL needs the same order of calls on all ranks, also across communicators, such as the one on which
-DDP counts unused parameters. Callbacks of futures run in an order that depends on timing. So no
-callback or thread issues a collective here: the hook starts the first two phases of each bucket,
-which overlap with the backward pass, and the all-gathers of all buckets follow the last one.
-
-On an accelerator, all work is ordered on one side stream. Waiting for a Work of NCCL then blocks
-neither the CPU nor the stream of the backward pass.
+"""A communication hook for DistributedDataParallel that sums within hosts first, on groups that the
+program passes. _two_level.py has the phases.
 """
 
 # Without `from __future__ import annotations`: DDP compares the types of a hook with its own.
 
 import json
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any, NamedTuple
 
@@ -27,8 +17,9 @@ from torch import Tensor
 from ..._values import getenv
 from .._errors import Invalid, Unsupported
 from ..backend._group import Options, backend_of
-from ._last_bucket import after_last_bucket
+from ._last_bucket import PendingBuckets
 from ._saved_group import resolve_group, save_group
+from ._two_level import TwoLevel
 
 
 def _gather(value: Any, group: Any) -> list[Any]:
@@ -119,15 +110,6 @@ def _layout_error(layouts: dict[int, _Layout]) -> "str | None":
     return None
 
 
-class _Reduction(NamedTuple):
-    """A bucket that awaits its all-gather."""
-
-    buffer: Tensor
-    shard: Tensor
-    work: Any  # the all_reduce of the shard; None on a single host
-    future: Any
-
-
 class HierarchicalState:
     """The state of ``hierarchical_hook``. Create one for each DistributedDataParallel:
 
@@ -156,60 +138,14 @@ class HierarchicalState:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.intra_group, self.inter_group = state["intra_group"], state["inter_group"]
-        self._pending: list[_Reduction] = []
-        self._streams: dict[torch.device, Any] = {}
+        self._sums: TwoLevel | None = None
+        self._pending = PendingBuckets()
 
-    @contextmanager
-    def _side_stream(self, device: torch.device, *, after_current: bool) -> Iterator[None]:
-        if device.type == "cpu":
-            yield
-            return
-        if device not in self._streams:
-            self._streams[device] = torch.Stream(device)
-        stream = self._streams[device]
-        if after_current:
-            stream.wait_stream(torch.accelerator.current_stream(device))
-        with stream:
-            yield
-
-    def _start(self, buffer: Tensor) -> Any:
-        """Issues the reduce-scatter and the all_reduce. Returns the future of the average."""
-        self.intra_group = resolve_group(self.intra_group, "HierarchicalState")
-        self.inter_group = resolve_group(self.inter_group, "HierarchicalState")
-        shards = dist.get_world_size(self.intra_group)
-        hosts = dist.get_world_size(self.inter_group)
-        with self._side_stream(buffer.device, after_current=True):
-            shard = buffer.div_(shards * hosts)  # before the sum, which could overflow
-            if shards > 1:
-                padding = -len(buffer) % shards
-                padded = torch.cat([buffer, buffer.new_zeros(padding)]) if padding else buffer
-                shard = buffer.new_empty(len(padded) // shards)
-                # PyTorch 2.13 has renamed this and the all-gather.
-                scatter = getattr(dist, "reduce_scatter_single", None) or dist.reduce_scatter_tensor
-                scatter(shard, padded, group=self.intra_group)
-            work = None
-            if hosts > 1:
-                work = dist.all_reduce(shard, group=self.inter_group, async_op=True)
-        # With a device, the future makes the stream of whoever waits for it wait for the result.
-        future = torch.futures.Future(devices=[] if buffer.is_cpu else [buffer.device])
-        self._pending.append(_Reduction(buffer, shard, work, future))
-        return future
-
-    def _finish(self) -> None:
-        """Issues the all-gathers of all started buckets, in order, and completes their futures."""
-        pending, self._pending = self._pending, []
-        for buffer, shard, work, future in pending:
-            with self._side_stream(buffer.device, after_current=False):
-                if work is not None:
-                    work.wait()
-                if shard is not buffer:
-                    count = len(shard) * dist.get_world_size(self.intra_group)
-                    padded = buffer if count == len(buffer) else buffer.new_empty(count)
-                    gather = getattr(dist, "all_gather_single", None) or dist.all_gather_into_tensor
-                    gather(padded, shard, group=self.intra_group)
-                    if padded is not buffer:
-                        buffer.copy_(padded[: len(buffer)])
-                future.set_result(buffer)
+    def _average(self, buffer: Tensor) -> Any:
+        self.intra_group = intra = resolve_group(self.intra_group, "HierarchicalState")
+        self.inter_group = inter = resolve_group(self.inter_group, "HierarchicalState")
+        self._sums = self._sums or TwoLevel(intra, inter if inter.size() > 1 else None, intra.size())
+        return self._sums.average(buffer, intra.size() * inter.size())
 
 
 def hierarchical_hook(
@@ -221,6 +157,4 @@ def hierarchical_hook(
             f"rank {dist.get_rank()}: hierarchical_hook: sparse gradients cannot be sharded: pass "
             "sparse=False to the embedding, or use DDP without this hook"
         )
-    future = state._start(bucket.buffer())
-    after_last_bucket(bucket, state._finish)
-    return future
+    return state._pending.add(bucket, state._average(bucket.buffer()))

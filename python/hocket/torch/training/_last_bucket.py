@@ -25,3 +25,30 @@ def after_last_bucket(bucket: Any, finish: Callable[[], None]) -> None:
     elif in_backward:
         # skip_all_reduce_unused_params may skip the last bucket. DDP queues its own wait later.
         torch.autograd.Variable._execution_engine.queue_callback(after_backward)
+
+
+def new_future(buffer: torch.Tensor) -> Any:
+    """With a GPU, the future makes the stream of whoever waits for it wait for the result."""
+    return torch.futures.Future(devices=[] if buffer.is_cpu else [buffer.device])
+
+
+class PendingBuckets:
+    """Waits for the reductions of all buckets after the last one, in order."""
+
+    def __init__(self) -> None:
+        self._pending: list[tuple[Any, torch.Tensor, Any]] = []
+
+    def __bool__(self) -> bool:
+        return bool(self._pending)
+
+    def add(self, bucket: Any, work: Any) -> Any:
+        """Returns the future of the bucket."""
+        self._pending.append((work, bucket.buffer(), future := new_future(bucket.buffer())))
+        after_last_bucket(bucket, self._finish)
+        return future
+
+    def _finish(self) -> None:
+        pending, self._pending = self._pending, []
+        for work, buffer, future in pending:
+            work.wait()
+            future.set_result(buffer)

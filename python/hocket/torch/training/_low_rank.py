@@ -5,6 +5,9 @@ A bucket takes two all_reduces, and the second depends on the first. Ranks must 
 same order, so no callback or thread does. The hook issues a bucket's first one, and a later
 bucket's hook waits for it and issues the second. The last hook completes all buckets.
 
+With a GPU, no earlier hook waits, since the CPU must run ahead of it. The last one issues all second
+all_reduces from a side stream, while the GPU is still in the backward pass.
+
 A step with a non-finite gradient clears the residuals, because the program will skip it.
 Under tensor parallelism it clears only that parameter's. A gradient that is ten times the recent
 ones leaves no residual, so clipping limits it to one step.
@@ -34,9 +37,10 @@ from torch import Tensor
 
 from ..backend._group import Part
 from ._gradient_parts import BLOCKS
-from ._last_bucket import after_last_bucket
+from ._last_bucket import after_last_bucket, new_future
 from ._power_sgd import Matrix, choose_rank
 from ._sibling_groups import RANK_ORDER
+from ._side_stream import SideStream
 from ._usage import Usage
 from ._wire import _is_finite, is_small
 
@@ -81,9 +85,11 @@ class _Parameter:
 class _Message:
     """The f32 buffer of one all_reduce: pieces that are sent as fp8, and then an exact part."""
 
-    def __init__(self, max_sizes: list[int], exact_size: int, has_replicas: bool) -> None:
+    def __init__(
+        self, max_sizes: list[int], exact_size: int, has_replicas: bool, device: torch.device
+    ) -> None:
         size = sum(map(self._padded, max_sizes))
-        self._buffer = torch.empty(size + exact_size, dtype=torch.float32, device="cpu")
+        self._buffer = torch.empty(size + exact_size, dtype=torch.float32, device=device)
         self.exact, self._has_replicas = self._buffer[size:], has_replicas
 
     @staticmethod
@@ -94,10 +100,14 @@ class _Message:
 
     def divide(self, sizes: list[int]) -> list[Tensor]:
         """Returns the pieces, for the caller to fill."""
-        padded = list(map(self._padded, sizes))
-        self._coded = self._buffer[: sum(padded)].zero_()
-        self._pieces = [piece[:size] for piece, size in zip(self._coded.split(padded), sizes)]
+        self._sizes = sizes
+        self._coded = self._buffer[: sum(map(self._padded, sizes))].zero_()
+        self._pieces = self._split(self._coded)
         return self._pieces
+
+    def _split(self, coded: Tensor) -> list[Tensor]:
+        pieces = coded.split(list(map(self._padded, self._sizes)))
+        return [piece[:size] for piece, size in zip(pieces, self._sizes)]
 
     def start_sum(self, backend: Any) -> None:
         # A replica may be at another offset in a sibling group's message.
@@ -109,9 +119,17 @@ class _Message:
         options = dist.AllreduceOptions()
         self._work = parts and backend._reduce_parts(parts, self._buffer, self._buffer, options)
 
-    def wait(self) -> None:
+    @contextlib.contextmanager
+    def sum_on_cpu(self) -> Iterator[list[Tensor]]:
+        """Waits for the sum, and yields its pieces on the CPU. Changes to them are copied back."""
         if self._work:
             self._work.wait()
+        if self._coded.is_cpu:
+            yield self._pieces
+            return
+        copy = torch.empty_like(self._coded, device="cpu", pin_memory=True).copy_(self._coded)
+        yield self._split(copy)
+        self._coded.copy_(copy, non_blocking=True)
 
 
 class _Bucket:
@@ -128,15 +146,16 @@ class _Bucket:
         self._sizes = [parameters[i].size for i in self._thin]
         self._sizes += [size for m in self._matrices.values() for size in m.first_sizes]
         exact = [*small.values(), len(self._matrices)]
-        self._first = _Message(self._sizes, sum(exact), has_replicas)
+        self.device = device = parameters[0].tensor.device
+        self._first = _Message(self._sizes, sum(exact), has_replicas, device)
         *pieces, self._users = self._first.exact.split(exact)
         self._whole = dict(zip(small, pieces))
         sizes = [matrix.max_second_size for matrix in self._matrices.values()]
-        self._second = _Message(sizes, 0, has_replicas)
+        self._second = _Message(sizes, 0, has_replicas, device)
 
     def issue_first(self, backend: Any, buffer: Tensor, divisor: int) -> None:
         self._gradients = buffer.split([p.size for p in self.parameters])
-        self._backend, self._divisor = backend, divisor
+        self._backend, self._buffer, self._divisor = backend, buffer, divisor
         pieces = iter(self._first.divide(self._sizes))
         self._whole.update(zip(self._thin, pieces))
         for i, piece in self._whole.items():
@@ -148,41 +167,55 @@ class _Bucket:
             if self._is_used[i]:
                 matrix.add(self._gradients[i], divisor)
             matrix.write_first(self._gradients[i], next(pieces), next(pieces))
-        self._users.copy_(torch.tensor([*self._is_used.values()], device="cpu"))
+        used = torch.tensor([*self._is_used.values()], dtype=torch.float32, device="cpu")
+        self._users.copy_(used, non_blocking=True)
         self._first.start_sum(backend)
 
     def issue_second(self) -> None:
-        self._first.wait()
-        users = self._users.tolist()
-        self._used = {i: m for (i, m), count in zip(self._matrices.items(), users) if count}
-        pieces = self._second.divide([matrix.second_size() for matrix in self._used.values()])
+        with self._first.sum_on_cpu() as pieces:
+            users, factors = self._users.tolist(), iter(pieces[len(self._thin) :])
+            self._used, sizes = {}, []
+            for (i, matrix), count, *own in zip(self._matrices.items(), users, factors, factors):
+                if count:
+                    self._used[i] = matrix
+                    sizes.append(matrix.read_first(*own))
+        pieces = self._second.divide(sizes)
         for (i, matrix), piece in zip(self._used.items(), pieces):
             if not self._is_used[i]:  # DDP may have filled in the gradient of earlier steps
                 matrix.add(self._gradients[i], self._divisor)
             matrix.write_second(piece)
         self._second.start_sum(self._backend)
 
-    def write_results(self) -> bool:
-        """Returns whether they are finite."""
-        self._second.wait()
-        are_finite = True
-        for i, gradient in enumerate(self._gradients):
-            if i in self._whole:
-                gradient.copy_(self._whole[i])
-            elif i in self._used:
-                self._used[i].write_result(gradient)
-            if not _is_finite(gradient):
-                are_finite = False
-                self.parameters[i].clear_residual()
-        return are_finite
+    def write_results(self) -> None:
+        with self._second.sum_on_cpu() as pieces:
+            for matrix, piece in zip(self._used.values(), pieces):
+                matrix.read_second(piece)
+        if self._whole:
+            torch._foreach_copy_([self._gradients[i] for i in self._whole], [*self._whole.values()])
+        for i, matrix in self._used.items():
+            matrix.write_result(self._gradients[i])
+        self._total = self._buffer.sum()
+
+    def end_step(self) -> bool:
+        """Returns whether the results are finite."""
+        for matrix in self._used.values():
+            matrix.end_step()
+        if math.isfinite(self._total.item()):
+            return True
+        overflowed = [p for p, g in zip(self.parameters, self._gradients) if not _is_finite(g)]
+        for parameter in overflowed:
+            parameter.clear_residual()
+        return not overflowed
 
 
 class _ExactBucket(NamedTuple):
     work: Any
     buffer: Tensor
 
-    def write_results(self) -> bool:
+    def write_results(self) -> None:
         self.work.wait()
+
+    def end_step(self) -> bool:
         return _is_finite(self.buffer)
 
 
@@ -192,12 +225,13 @@ class LowRank:
     def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
         self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
         self._stage_size = sum(parameter.numel() for parameter in parameters) // _STAGES
+        self._stream = SideStream()
         count = sum(bool(choose_rank(parameter, rank)) for parameter in parameters)
         self.summary = f"low-rank factors for {count} of {len(parameters)} parameters, in {CODEC}"
         self._parameters: dict[Tensor, _Parameter] = {}
         self._buckets: dict[int, _Bucket] = {}
         self._issued = 0  # elements
-        self._before_second: deque[tuple[_Bucket, int]] = deque()  # with `_issued` at their turn
+        self._before_second: deque[tuple[_Bucket, float]] = deque()  # with `_issued` at their turn
         self._pending: list[tuple[_Bucket | _ExactBucket, Tensor, Any]] = []  # buffer, future
         self._overflow_task: int | None = None
 
@@ -216,7 +250,8 @@ class LowRank:
         own = self._bucket(bucket.index(), bucket.parameters())
         own.issue_first(backend, bucket.buffer(), divisor)
         self._issued += len(bucket.buffer())
-        self._before_second.append((own, self._issued + self._stage_size))
+        turn = self._issued + self._stage_size if bucket.buffer().is_cpu else math.inf
+        self._before_second.append((own, turn))
         self._issue_second(self._issued)
         return self._future(bucket, own)
 
@@ -225,18 +260,24 @@ class LowRank:
         return self._future(bucket, _ExactBucket(work, bucket.buffer()))
 
     def _future(self, bucket: Any, own: _Bucket | _ExactBucket) -> Any:
-        self._pending.append((own, bucket.buffer(), future := torch.futures.Future()))
+        self._pending.append((own, bucket.buffer(), future := new_future(bucket.buffer())))
         after_last_bucket(bucket, self._finish)
         return future
 
     def _issue_second(self, issued: float) -> None:
         while self._before_second and self._before_second[0][1] <= issued:
-            self._before_second.popleft()[0].issue_second()
+            bucket = self._before_second.popleft()[0]
+            with self._stream.enter(bucket.device, after_current=False) as stream:
+                bucket.issue_second()
+            if stream is not None:
+                torch.accelerator.current_stream(bucket.device).wait_stream(stream)
 
     def _finish(self) -> None:
         pending, self._pending = self._pending, []
         self._issue_second(math.inf)
-        are_finite = [bucket.write_results() for bucket, _, _ in pending]
+        for bucket, _, _ in pending:
+            bucket.write_results()
+        are_finite = [bucket.end_step() for bucket, _, _ in pending]
         task = torch._C._current_graph_task_id()  # a static graph's first pass gets here repeatedly
         overflows = not all(are_finite) or task == self._overflow_task
         self._overflow_task = task if overflows and task >= 0 else None

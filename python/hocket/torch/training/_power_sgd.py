@@ -11,6 +11,9 @@ by itself: one that is zero stays zero, where Adam would amplify any noise to a 
 
 A rank's residual is the part of its own M outside the basis. M minus the result would save a
 product, but the residuals would then drift apart without bound if the ranks' data differ.
+
+The products run where the gradient is. Only the summed factors visit the CPU, whose orthonormalizing
+and rounding give all ranks the same bits. Rounded factors fit into bf16, so TF32 keeps them exact.
 """
 
 from __future__ import annotations
@@ -56,20 +59,29 @@ def _round(factor: Tensor) -> None:
 
 
 class Matrix:
-    """One rank's state. The caller sums the flat f32 messages in place, between the calls."""
+    """One rank's state. The caller sums the flat f32 messages in place, between the calls.
+
+    Only ``end_step`` waits for a GPU. ``read_first`` and ``read_second`` take a message on the CPU,
+    and the caller copies it back.
+    """
 
     def __init__(self, parameter: Tensor, rank: int) -> None:
-        self.residual = torch.zeros(shape := _shape(parameter), dtype=torch.float32, device="cpu")
+        shape = _shape(parameter)
+        self.residual = torch.zeros(shape, dtype=torch.float32, device=parameter.device)
         self._rank, (short, long) = rank, sorted(shape)
         self._warm_start = self.residual.new_empty(rank, long)
         self._random = torch.Generator("cpu").manual_seed(0)
-        self._warm_start.normal_(std=long**-0.5, generator=self._random)
+        self._randomize(self._warm_start)
         self._rows: Tensor | None = None  # of a table, if they are sent in place of the weights
         self._usual_norm = 0.0  # of this rank's weights
         is_table = shape[0] > _TABLE_ASPECT * shape[1]
         # A table's first message also counts the ranks that have a nonzero gradient in each row.
         self.first_sizes = rank * short, long * is_table
         self.max_second_size = rank * long
+
+    def _randomize(self, vectors: Tensor) -> None:
+        values = torch.empty_like(vectors, device="cpu")
+        vectors.copy_(values.normal_(std=vectors.shape[-1] ** -0.5, generator=self._random))
 
     def _tall(self, matrix: Tensor) -> Tensor:
         return matrix.T if matrix.shape[0] < matrix.shape[1] else matrix
@@ -78,18 +90,22 @@ class Matrix:
         self.residual.view(-1).add_(gradient, alpha=1 / divisor)
 
     def write_first(self, gradient: Tensor, basis: Tensor, counts: Tensor) -> None:
-        self._basis, self._counts = basis.view(self._rank, -1), counts
+        self._basis = basis.view(self._rank, -1)
         torch.mm(self._warm_start, self._tall(self.residual), out=self._basis)
         if len(counts):
             rows = gradient.view_as(self.residual)
             torch.linalg.vector_norm(rows, dim=1, dtype=torch.float32, out=counts).ne_(0)
 
-    def second_size(self) -> int:
-        """Selects a table's changed rows if they are no larger than its weights."""
-        size = self.residual.shape[1] * int(self._counts.count_nonzero())
-        is_sparse = len(self._counts) > 0 and size <= self.max_second_size
-        self._rows = self._counts.nonzero().view(-1) if is_sparse else None
-        return size if is_sparse else self.max_second_size
+    def read_first(self, basis: Tensor, counts: Tensor) -> int:
+        """Returns the second message's size. That has a table's changed rows if they are fewer."""
+        size = self.residual.shape[1] * int(counts.count_nonzero())
+        if len(counts) and size <= self.max_second_size:
+            self._rows = counts.nonzero().view(-1).to(self.residual.device)
+            return size
+        self._rows = None
+        library().free.hk_tool_factor_orthonormalize(basis.data_ptr(), *self._basis.shape)
+        _round(basis.view_as(self._basis))
+        return self.max_second_size
 
     def write_second(self, message: Tensor) -> None:
         """Takes from the residual what it writes."""
@@ -99,35 +115,35 @@ class Matrix:
             self.residual.index_fill_(0, self._rows, 0)
             return
         basis, tall = self._basis, self._tall(self.residual)
-        library().free.hk_tool_factor_orthonormalize(basis.data_ptr(), *basis.shape)
-        _round(basis)
         self._second = torch.mm(basis, tall.T, out=message.view(self._rank, -1))
-        norm = float(torch.linalg.vector_norm(self._second))
-        limit = _SPIKE_RATIO * self._usual_norm or math.inf
-        if norm < limit:
-            tall.addmm_(self._second.T, basis, alpha=-1)
-        else:
-            self.residual.zero_()
-        if math.isfinite(norm):
-            self._usual_norm = max(_DECAY * self._usual_norm, min(norm, limit))
+        self._norm = torch.linalg.vector_norm(self._second)
+        tall.addmm_(self._second.T, basis, alpha=-1)
+
+    def read_second(self, message: Tensor) -> None:
+        if self._rows is None:
+            _round(message.view_as(self._second))
 
     def write_result(self, gradient: Tensor) -> None:
-        """Equal messages give equal bits on any CPU."""
-        result = gradient.view_as(self.residual)
+        """Equal messages give equal bits on any CPU or GPU."""
+        result, weights = gradient.view_as(self.residual), self._second
         if self._rows is not None:
-            result.zero_().index_copy_(0, self._rows, self._second.to(result.dtype))
+            result.zero_().index_copy_(0, self._rows, weights.to(result.dtype))
             return
-        _round(weights := self._second)
         product = result if result.dtype is torch.float32 else torch.empty_like(self.residual)
         torch.mm(weights.T, self._basis, out=self._tall(product))  # `out` keeps autocast away
         if product is not result:
             result.copy_(product)
-        self._keep_warm_start(weights)
+        self._lengths = torch.linalg.vector_norm(weights, dim=1, keepdim=True)
+        torch.div(weights, self._lengths, out=self._warm_start)
 
-    def _keep_warm_start(self, weights: Tensor) -> None:
-        lengths = torch.linalg.vector_norm(weights, dim=1, keepdim=True)
-        torch.div(weights, lengths, out=self._warm_start)
-        for index, length in enumerate(lengths.view(-1).tolist()):
+    def end_step(self) -> None:
+        if self._rows is not None:
+            return
+        norm, limit = float(self._norm), _SPIKE_RATIO * self._usual_norm or math.inf
+        if not norm < limit:
+            self.residual.zero_()
+        if math.isfinite(norm):
+            self._usual_norm = max(_DECAY * self._usual_norm, min(norm, limit))
+        for index, length in enumerate(self._lengths.view(-1).tolist()):
             if not 0 < length < math.inf:  # the iteration would never recover
-                vector = self._warm_start[index]
-                vector.normal_(std=len(vector) ** -0.5, generator=self._random)
+                self._randomize(self._warm_start[index])

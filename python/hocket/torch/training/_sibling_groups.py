@@ -17,12 +17,11 @@ import ctypes
 from collections.abc import Sequence
 from typing import Any
 
-import torch
 import torch.distributed as dist
 
 from ..._library import Site
 from ..._weak import WeakTable
-from ..backend._group import _backend_for, all_backends
+from ..backend._group import all_backends, backend_of
 
 RANK_ORDER = "direct"  # an algorithm whose bits depend on neither placement nor offset
 UNLIKE = "other groups may have replicas of them, and are placed differently on the hosts or sites"
@@ -64,7 +63,7 @@ def _placements_differ(ranks: list[int], hosts: Sequence[int], sites: Sequence[i
 
 def are_placed_differently(backend: Any) -> bool:
     """Returns false if the default group is not hocket's, because the hosts are then unknown."""
-    if (world := _backend_for(dist.group.WORLD, torch.device("cpu"))) is None:
+    if (world := backend_of(dist.group.WORLD)) is None:
         return False
     if backend._handle not in _is_unlike and (handle := world._handle).at:
         hosts = [handle.lib.hold.hk_tool_host_of(handle.at, rank) for rank in range(handle.ranks)]

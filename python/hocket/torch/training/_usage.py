@@ -10,8 +10,11 @@ from typing import Any
 from torch import Tensor
 
 
-def on_backward(parameter: Any, owner: Any, call: Callable[[Any, Tensor | None], None]) -> None:
-    """Calls ``call(owner, gradient)`` in each backward pass, without keeping ``owner`` alive."""
+def on_backward(parameter: Any, owner: Any, call: Callable[[Any, Tensor | None], None]) -> bool:
+    """Calls ``call(owner, gradient)`` in each backward pass, without keeping ``owner`` alive.
+
+    Returns whether the parameter allows that.
+    """
     reference = weakref.ref(owner)
 
     def hook(gradient: Tensor | None) -> None:
@@ -21,8 +24,9 @@ def on_backward(parameter: Any, owner: Any, call: Callable[[Any, Tensor | None],
     # Without this attribute, torch.save warns that it drops the hook.
     vars(hook)["__torch_unserializable__"] = True
     # A view, such as DTensor.to_local(), may refuse hooks once it has been written to.
-    if parameter.requires_grad and not parameter._is_view():
+    if is_hooked := bool(parameter.requires_grad and not parameter._is_view()):
         weakref.finalize(owner, parameter.register_hook(hook).remove)
+    return is_hooked
 
 
 class Usage:
@@ -32,7 +36,7 @@ class Usage:
         self._parameter = parameter
         self._reached = True  # possibly: the object is created during a backward pass
         self._has_gradient = False
-        on_backward(parameter, self, Usage._record)
+        self._is_hooked = on_backward(parameter, self, Usage._record)
 
     def _record(self, gradient: Tensor | None) -> None:
         self._reached = True
@@ -41,7 +45,8 @@ class Usage:
     def take(self, contribution: Tensor) -> bool:
         """Returns and clears the flag. ``contribution`` is the parameter's part of its bucket."""
         # For an unused parameter, DDP fills in the gradient of an earlier step if there is one.
-        stale = not self._reached and self._parameter.grad is not None
-        used = self._has_gradient or (not stale and bool(contribution.any()))
+        # Reading the contribution would wait for a GPU.
+        unused = not self._reached and (self._is_hooked or self._parameter.grad is not None)
+        used = self._has_gradient or (not unused and bool(contribution.any()))
         self._reached = self._has_gradient = False
         return used

@@ -78,9 +78,8 @@ class _Bucket:
                 self.large.append((p, slice(at, at + p.numel())))
             at += p.numel()
         self.count = at
-        self.small = torch.cat(small) if small else _nothing(torch.int64)
-        self.small_on_device = self.small.to(parameters[0].device)
-        self.residual = _nothing(torch.float32)  # or as many as elements, always on the CPU
+        self.small = (torch.cat(small) if small else _nothing(torch.int64)).to(parameters[0].device)
+        self.residual = _nothing(torch.float32)  # or as many as elements, beside the gradients
 
     def has(self, parameters: list[Tensor]) -> bool:
         return len(parameters) == len(self.parameters) and all(
@@ -137,7 +136,7 @@ class WireState:
         if self._overflow:
             self.reset()
         first = [[self._lost[p] for p in bucket] for bucket in self._first]
-        lost = tuple([t.clone() for t in bucket] for bucket in first + self._loaded)
+        lost = tuple([t.to("cpu", copy=True) for t in bucket] for bucket in first + self._loaded)
         return WireStateDict({"version": VERSION, "lost": lost, rank_key(): lost})
 
     def __getstate__(self) -> dict[str, Any]:
@@ -192,7 +191,7 @@ class WireState:
             bucket = _Bucket(parameters)
             if self.feedback:
                 self._meet([p for p in parameters if p not in self._lost])
-                bucket.residual = torch.zeros(bucket.count, dtype=torch.float32, device="cpu")
+                bucket.residual = bucket.small.new_zeros(bucket.count, dtype=torch.float32)
                 pieces = bucket.residual.split([p.numel() for p in parameters])
                 for p, piece in zip(parameters, pieces):
                     if p in self._lost:
@@ -254,7 +253,7 @@ def _reduce(
     group: Any, state: WireState, bucket: _Bucket, buffer: Tensor
 ) -> tuple[Any, Callable[[], None]]:
     """Averages the buffer over all ranks, in place. Returns the Work, and what to call after it."""
-    small = bucket.small_on_device
+    small = bucket.small
     tracked = bucket.large if state.feedback else []
     used = [state._usage[p].take(buffer[part]) for p, part in tracked]
     backups = [
@@ -264,7 +263,7 @@ def _reduce(
     ]
     buffer.div_(group.size())
     # The uncompressed reduction also counts the ranks that have used each large parameter.
-    flags = torch.tensor(used, dtype=buffer.dtype, device=buffer.device)
+    flags = torch.tensor(used, dtype=buffer.dtype, device="cpu").to(buffer.device, non_blocking=True)
     exact = torch.cat([buffer.index_select(0, small), flags])
     parts = []
 

@@ -557,8 +557,8 @@ std::vector<at::Tensor> Buffers::without_aliases(const Caller &caller, at::Tenso
 
 float *Buffers::residual(const Caller &caller, const at::Tensor &tensor)
 {
-    if (!tensor.is_cpu() || tensor.scalar_type() != at::kFloat || !is_plain(tensor))
-        caller.fail(HK_INVALID, "a residual must be a contiguous float32 tensor on the CPU");
+    if (tensor.device() != device_ || tensor.scalar_type() != at::kFloat || !is_plain(tensor))
+        caller.fail(HK_INVALID, "a residual must be a contiguous float32 tensor on ", device_);
     keep(tensor);
     return tensor.mutable_data_ptr<float>();
 }

@@ -17,6 +17,7 @@ constexpr int attribute_memory_type = 2; // CU_POINTER_ATTRIBUTE_MEMORY_TYPE
 constexpr int attribute_is_managed = 8;  // CU_POINTER_ATTRIBUTE_IS_MANAGED
 constexpr unsigned memory_type_device = 2;
 constexpr int error_not_initialized = 3, error_stub_library = 34;
+constexpr int first_kernel_error = 700, last_kernel_error = 719;
 constexpr uintptr_t stream_legacy = 1;
 using GetAttributes = int (*)(unsigned count, const int *attributes, void **values, uint64_t at);
 using GetErrorName = int (*)(int error, const char **name);
@@ -67,6 +68,8 @@ bool is_cuda_memory(const Caller &caller, const void *address)
     const GetAttributes get_attributes = find_get_attributes();
     if (!get_attributes) return false;
     const int error = get_attributes(2, attributes, values, reinterpret_cast<uintptr_t>(address));
+    if (error >= first_kernel_error && error <= last_kernel_error)
+        return true; // the library then tells the other ranks that this GPU is lost
     if (error && error != error_not_initialized && error != error_stub_library)
         caller.fail(HK_SYSTEM, "the CUDA driver failed when asked about a tensor on ",
                     caller.device, ": ", error_name(error),

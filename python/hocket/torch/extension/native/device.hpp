@@ -9,7 +9,7 @@ namespace hocket {
 
 // Returns whether the CUDA driver reports this address as device or managed memory. The device type
 // does not tell: ROCm's is "cuda" too, and the library would take its pointers for host memory.
-// Throws the driver's error, which may be that of an earlier kernel.
+// Throws the driver's error, unless that is a failed kernel's.
 bool is_cuda_memory(const Caller &, const void *);
 
 // Prints, once per process, that GPU tensors are experimental.

@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sums in three phases: within each host on any backend, the shards between hosts on hocket, and
+back within each host.
+
+NCCL needs the same order of calls on all ranks, and callbacks run in an order that depends on
+timing. So no callback or thread issues a collective here. Starting a reduction issues the first two
+phases, and waiting for it the last. All ranks must wait in the same order.
+
+On an accelerator, all work is ordered on one side stream. A call of NCCL then blocks neither the
+CPU nor the stream of the backward pass.
+"""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import torch
+import torch.distributed as dist
+from torch import Tensor
+
+from ..backend._group import Part
+from ._gradient_parts import BLOCKS
+from ._side_stream import SideStream
+
+_POLL_SECONDS, _CHECK_SECONDS = 2e-5, 0.1
+Step = Callable[[], Any]
+
+
+def _renamed(name: str, before_2_13: str) -> Any:
+    return getattr(dist, name, None) or getattr(dist, before_2_13)
+
+
+class TwoLevel:
+    """``intra`` has the ranks of this host. The first ``shards`` of them own a shard each, and
+    ``inter`` has the owners of this rank's shard; it is None if there is none to sum.
+
+    ``check`` raises if a rank has failed. Without it, a wait for a dead rank of this host lasts as
+    long as the backend of ``intra`` lets it.
+    """
+
+    def __init__(self, intra: Any, inter: Any, shards: int, check: Step | None = None) -> None:
+        self.intra, self.inter, self._shards, self._check = intra, inter, shards, check
+        self._size, self._rank = (intra.size(), intra.rank()) if intra else (1, 0)
+        self._stream = SideStream()
+
+    def _reduce_scatter(self, output: Tensor, source: Tensor) -> Tensor:
+        _renamed("reduce_scatter_single", "reduce_scatter_tensor")(output, source, group=self.intra)
+        return output
+
+    def _sum_on_host(self, tensor: Tensor) -> tuple[Tensor | None, Step]:
+        """Returns this rank's shard of the sum, and a function that gathers all into ``tensor``."""
+        length = -(-len(tensor) // self._shards)
+        padding = length * self._shards - len(tensor)
+        padded = torch.cat([tensor, tensor.new_zeros(padding)]) if padding else tensor
+        shards = padded.split(length)
+        if self._size > self._shards:  # NCCL's reduce_scatter would give each rank a shard
+            for owner, shard in enumerate(shards):
+                self.intra.reduce(shard, owner).wait()
+        own = shards[self._rank] if self._rank < self._shards else None
+        if self._size == self._shards > 1:
+            own = self._reduce_scatter(tensor.new_empty(length), padded)
+
+        def gather() -> None:
+            if self._size > self._shards:
+                for owner, shard in enumerate(shards):
+                    self.intra.broadcast(shard, owner).wait()
+            elif self._size > 1:
+                _renamed("all_gather_single", "all_gather_into_tensor")(padded, own, self.intra)
+            if padding:
+                tensor.copy_(padded[: len(tensor)])
+
+        return own, gather
+
+    def average(self, tensor: Tensor, ranks: int) -> Reduction:
+        """Starts to average in place, with the compression that ``inter`` has by default."""
+        with self._stream.enter(tensor.device, after_current=True):
+            shard, gather = self._sum_on_host(tensor.div_(ranks))  # or the sum could overflow
+            work = self.inter and dist.all_reduce(shard, group=self.inter, async_op=True)
+        return Reduction(functools.partial(self._finish, [tensor], work, [gather]))
+
+    def reduce_parts(
+        self, parts: Sequence[Part], options: Any, hosts: Sequence[Sequence[int]], rank: int
+    ) -> Reduction:
+        """Is a backend's ``_reduce_parts``. ``inter`` is a backend, in the order of ``hosts``.
+
+        On unequal hosts, a reduce_scatter is an all_reduce of which each rank keeps its block.
+        """
+        ranks = sum(map(len, hosts))
+        across: list[Part] = []
+        steps: list[Step] = []
+        with self._stream.enter(parts[0].input.device, after_current=True):
+            for part in parts:
+                if options.reduceOp == dist.ReduceOp.AVG:  # which then divides by the hosts
+                    part.input.div_(ranks / len(hosts))
+                blocks = part.input.view(-1, len(part.output))
+                if len(blocks) > 1 and ranks == self._shards * len(hosts):
+                    by_owner = torch.cat([blocks[r] for owned in zip(*hosts) for r in owned])
+                    summed = by_owner.new_empty(len(by_owner) // self._shards)
+                    across.append(part._replace(input=self._reduce_scatter(summed, by_owner)))
+                    continue
+                if len(blocks) > 1:  # zeros keep their parameters from sharing a scale
+                    blocks = torch.cat([blocks, blocks.new_zeros(ranks, max(BLOCKS.values()))], 1)
+                shard, gather = self._sum_on_host(blocks.view(-1))
+                if shard is not None:
+                    across.append(Part(shard, shard, part.wire))
+                steps += [gather, functools.partial(_deliver, part, blocks[rank % len(blocks)])]
+            work = across and self.inter._reduce_parts(
+                across, across[0].output, across[0].input, options
+            )
+        return Reduction(functools.partial(self._finish, [p.input for p in parts], work, steps))
+
+    def _finish(self, inputs: Sequence[Tensor], work: Any, steps: Sequence[Step]) -> None:
+        """Blocks until the hosts have exchanged their shards. Then runs the last steps.
+
+        The side stream reads the inputs, so they must not return to the allocator before this.
+        """
+        device = inputs[0].device
+        try:
+            with self._stream.enter(device, after_current=False) as stream:
+                if work:
+                    self._poll(work.is_completed)
+                    work.wait()
+                for step in steps:
+                    step()
+            if stream is not None and steps:
+                self._poll((event := stream.record_event()).query)
+                torch.accelerator.current_stream(device).wait_event(event)
+        except RuntimeError:
+            if self._check and self.intra:
+                self.intra.abort()  # NCCL's kernels would wait for good, and block the context
+            raise
+
+    def _poll(self, is_done: Callable[[], bool]) -> None:
+        check_time = time.monotonic() + _CHECK_SECONDS
+        while self._check and not is_done():
+            time.sleep(_POLL_SECONDS)
+            if time.monotonic() > check_time:
+                self._check()
+                check_time = time.monotonic() + _CHECK_SECONDS
+
+
+def _deliver(part: Part, result: Tensor) -> None:
+    if len(part.input) > len(part.output):
+        part.output.copy_(result[: len(part.output)])
+    if part.targets:
+        sources = part.output.split([len(target) for target in part.targets])
+        torch._foreach_copy_(list(part.targets), sources)
+
+
+class Reduction:
+    """Stands in for a Work."""
+
+    def __init__(self, finish: Step) -> None:
+        self._finish: Step | None = finish
+
+    def wait(self) -> None:
+        if self._finish:
+            self._finish()
+            self._finish = None

@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""HOCKET_GRADIENT_WIRE beside NCCL. The real Gloo takes its place, and CPU tensors that of GPUs'."""
+
+import os
+
+import pytest
+from ranks import start
+
+torch = pytest.importorskip("torch")
+dist = pytest.importorskip("torch.distributed")
+import contract  # noqa: E402
+import test_torch_gpu_gradient_wire as programs  # noqa: E402
+from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
+
+import hocket.torch  # noqa: E402
+from hocket.torch.training import _beside, _gradient_wire  # noqa: E402
+
+
+def on_gloo(rank, ranks, place, hosts, body, *args):
+    os.environ.update(HOCKET_HOST_KEY=hosts[rank], GLOO_SOCKET_IFNAME="lo")
+    _gradient_wire._backend = lambda group, device, _: _beside.backend_beside(group, device)
+    _gradient_wire.compress_by_variable()
+    start(rank, ranks, place, name="gloo")
+    names = len(dist.distributed_c10d._world.pg_names)
+    _beside.backend_beside(dist.group.WORLD, contract.CPU)
+    assert len(dist.distributed_c10d._world.pg_names) == names
+    result = body(rank, ranks, contract.CPU, *args)
+    dist.destroy_process_group()
+    assert not hocket._handle._handles
+    return result
+
+
+def launch(hosts, place, body, *args, **options):
+    return contract.run(len(hosts), place, on_gloo, hosts, body, *args, **options)
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize(
+    "hosts, wire, chosen",
+    [
+        ("abba", "fp8", (programs.ddp, programs.sharded, programs.overlap)),
+        ("ababa", "lowrank", (programs.ddp,)),
+        ("aab", "int8", (programs.ddp, programs.sharded, programs.overlap)),
+        ("ab", "fp8", (programs.ddp, programs.sharded, programs.overlap)),
+    ],
+)
+def test_gradients(tmp_path, monkeypatch, capfd, hosts, wire, chosen):
+    programs.check_programs(launch, tmp_path, monkeypatch, capfd, hosts, wire, chosen)
+
+
+def count_bytes(rank, ranks, device):
+    model = DDP(torch.nn.Linear(512, 512, bias=False))
+    model(torch.randn(4, 512)).sum().backward()
+    hosts = _beside.backend_beside(dist.group.WORLD, device)
+    stats = hosts._inter and hocket._stats.read_flat(hosts._inter._handle)
+    return stats and sum(v for k, v in stats.items() if k.endswith("bytes_sent")) / 512**2
+
+
+def test_only_encoded_shards_cross_the_network(tmp_path, monkeypatch):
+    """The host with two ranks sets the number of shards. An element takes a byte."""
+    monkeypatch.setenv("HOCKET_GRADIENT_WIRE", "fp8")
+    half = pytest.approx(0.5, rel=0.05)
+    assert launch("aaabb", tmp_path, count_bytes) == [half, half, None, half, half]
+
+
+def wait_for_a_dead_neighbor(rank, ranks, device, place):
+    """As under NCCL, the sum within the host never ends, and so no rank enters hocket."""
+    hosts = _beside.backend_beside(dist.group.WORLD, device)
+    programs.file_barrier(rank, range(ranks), place)
+    if rank == 1:
+        programs.die()
+    with pytest.raises(hocket.PeerLost, match=r"rank 1 \("):
+        hosts._sums._poll(lambda: False)
+
+
+def test_a_rank_that_dies_outside_hocket_is_named(tmp_path):
+    launch("aabb", tmp_path, wait_for_a_dead_neighbor, str(tmp_path / "said"), lost=(1,))
