@@ -326,9 +326,11 @@ tidy: all
 	@scripts/tidy $(BUILD_DIR)
 	@scripts/lint --layers
 
-# Checks every file that is not in .lint-exempt, then that each linter rejects a planted fault.
+# Checks every file that is not in .lint-exempt, that the GPU kernels' PTX is current, and that each
+# linter rejects a planted fault.
 lint:
 	@scripts/lint
+	@scripts/kernels --check
 	@$(PYTEST) tests/packaging/test_lint.py
 
 # Runs clang-tidy on the PyTorch extension.

@@ -332,7 +332,8 @@ typedef struct hk_options {
     int *source; /* recv: the rank whose message it is, written before the operation finishes */
     float *residual; /* all_reduce with a wire format: count elements, zeroed before the first call.
                         What a call loses is kept there, and added to what the next one sends. For
-                        one operation at a time. Zero it again if you discard a result */
+                        one operation at a time. Zero it again if you discard a result. With GPU
+                        buffers, the codec runs on the CPU if this is in host memory */
     void *stream;    /* device, managed or pinned buffers: the operation starts after the earlier
                         work of this CUDA stream. NULL = the legacy default stream */
 } hk_options;

@@ -41,7 +41,8 @@ hk_status hki_host_only(hk_comm *comm, const char *call, const char *argument, c
 hk_status hki_check_residual(hk_comm *comm, const void *residual, const hki_location *buffers)
 {
     hki_location where;
-    const hk_status status = locate(comm, "all_reduce", "options.residual", residual, false, &where);
+    const hk_status status = locate(comm, "all_reduce", "options.residual", residual, false,
+                                    &where);
     if (status || !hki_is_device_memory(&where)) return status;
     if (where.gpu == buffers->gpu && !buffers->host_access) return HK_OK;
     return hki_error(comm, HK_UNSUPPORTED,

@@ -7,6 +7,12 @@
  * each takes a row of whole codec blocks, and calls the codec's own function on it. So the bits are
  * those of exec/encoded.c. */
 #include "codec/kernel.h"
+#include "codec/values.h"
+
+#ifndef HKI_KERNEL /* for a linter, which reads this file by itself */
+#define HKI_KERNEL fp8
+extern const hki_codec hki_codec_fp8;
+#endif
 
 #define JOIN(a, b) a##b
 #define NAMED(prefix, name) JOIN(prefix, name)
@@ -20,6 +26,16 @@
 #define BLOCK_Y ((uint32_t)__nvvm_read_ptx_sreg_ctaid_y())
 #define SYNCHRONIZE() __syncthreads()
 #define MEMORY(address, bytes) ((void *)(__attribute__((address_space(1))) void *)(address))
+#else /* one thread runs a whole block */
+extern _Thread_local uint32_t mock_block_x, mock_block_y;
+void *mock_kernel_memory(uint64_t address, size_t bytes);
+#define SHARED _Thread_local
+#define THREAD 0U
+#define THREADS 1U
+#define BLOCK_X mock_block_x
+#define BLOCK_Y mock_block_y
+#define SYNCHRONIZE() ((void)0)
+#define MEMORY mock_kernel_memory
 #endif
 
 #define EACH(i, n) for (uint32_t i = THREAD; (i) < (n); (i) += THREADS)
@@ -46,7 +62,8 @@ static HKI_INLINED void convert(kernel_tile *t, float *values, uint32_t n, bool 
 {
     const uint32_t length = row_length();
     SYNCHRONIZE();
-    EACH(row, (n + length - 1) / length) {
+    EACH(row, (n + length - 1) / length)
+    {
         uint8_t *bytes = (uint8_t *)t->encoded + row * CODEC.bytes(length);
         const size_t count = hki_min(length, n - row * length);
         if (encodes)
@@ -120,7 +137,8 @@ void NAMED(hki_kernel_, HKI_KERNEL)(uint64_t table)
         if (k) EACH(i, n) t->sum[padded(i)] += t->other[padded(i)];
     }
     void *to = locate(s.result, s.dtype, first, n);
-    EACH(i, n) {
+    EACH(i, n)
+    {
         const float v = float32(float_scaled(t->sum[padded(i)], s.factor));
         if (s.result.is_encoded)
             t->sum[padded(i)] = rounded(s.dtype, v);

@@ -10,7 +10,7 @@
 #define POLL_US 100
 
 struct hki_pinning {
-    hki_gpu gpu; /* only the context, and the thread's own error */
+    hki_gpu gpu;  /* only the context, and the thread's own error */
     void *memory; /* NULL: it loads `kernels` */
     hki_gpu_kernels kernels;
     size_t bytes;

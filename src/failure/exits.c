@@ -87,15 +87,15 @@ bool hki_failure_crashed(const hki_failure *f, const hki_tasks *tasks, uint32_t 
                CRASH;
 }
 
-void hki_failure_check_host(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
+uint32_t hki_failure_dead_on_host(const hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
 {
     hki_routes *routes = tasks->routes;
-    for (uint32_t r = 0; r < routes->shape.ranks && !hki_has_failed(tasks); r++)
+    for (uint32_t r = 0; r < routes->shape.ranks; r++)
         if (r != routes->shape.rank && hki_routes_local(routes, r) &&
             hki_peer_gone(routes, r, now_us) == HK_PEER_LOST &&
-            classify(f, tasks, r, hki_peer_state(routes, r, now_us, NULL), now_us) != CLEAN &&
-            !hki_failure_accept(f, tasks, now_us))
-            hki_failure_break(f, tasks, HK_PEER_LOST, r, NULL, now_us);
+            classify(f, tasks, r, hki_peer_state(routes, r, now_us, NULL), now_us) != CLEAN)
+            return r;
+    return UINT32_MAX;
 }
 
 static bool ended_before(const hki_tasks *tasks, uint32_t rank, uint64_t seq)

@@ -114,8 +114,8 @@ void hki_heartbeat_recheck(hki_tasks *, uint64_t now_us);
 bool hki_failure_misses(const hki_tasks *, uint32_t rank);
 /* Returns true if a rank that a transport has lost breaks the communicator, whoever needs it. */
 bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, uint64_t now_us);
-/* Breaks the communicator if a rank of this host has died, even if no operation is pending. */
-void hki_failure_check_host(hki_failure *, hki_tasks *, uint64_t now_us);
+/* Returns a rank of this host that has died, even if no operation needs it, or UINT32_MAX. */
+uint32_t hki_failure_dead_on_host(const hki_failure *, const hki_tasks *, uint64_t now_us);
 /* Returns a rank that is gone although a pending operation needs it, or UINT32_MAX. Sends and
  * receives that name their peer are left to the caller. */
 uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us);

@@ -43,8 +43,11 @@ HK_API hk_status hk_tool_check_ranks(hk_comm *comm)
     hk_status status = hki_comm_usable(comm);
     if (status) return status;
     hki_lock_take(&comm->engine->lock);
-    hki_comm_check(comm, hki_now_us());
-    hki_failure_check_host(&comm->failure, &comm->tasks, hki_now_us());
+    const uint64_t now_us = hki_now_us();
+    const uint32_t dead = hki_failure_dead_on_host(&comm->failure, &comm->tasks, now_us);
+    hki_comm_check(comm, now_us); /* that rank may have reported another cause */
+    if (dead != UINT32_MAX && !hki_comm_status(comm))
+        hki_failure_break(&comm->failure, &comm->tasks, HK_PEER_LOST, dead, NULL, now_us);
     status = hki_comm_poll_failure(comm, 0);
     hki_lock_give(&comm->engine->lock);
     return status;

@@ -124,7 +124,8 @@ static void compare_kernels(gpu_rank *r)
 
 static void test_each_kernel(void **state)
 {
-    gpu_run((gpu_job){compare_kernels, .ranks = 3, .transport = test_network(), .pool_bytes = POOL});
+    gpu_run(
+        (gpu_job){compare_kernels, .ranks = 3, .transport = test_network(), .pool_bytes = POOL});
 }
 
 static void test_one_rank_per_host(void **state)

@@ -345,7 +345,7 @@ void *mock_cuda_backing(const void *pointer)
 
 void *mock_kernel_memory(uint64_t address, size_t bytes)
 {
-    void *backing;
+    void *backing = NULL;
     pthread_mutex_lock(&mock_lock);
     if (mock_unlock(find_backing(address, bytes, &backing))) abort();
     return backing;

@@ -73,7 +73,10 @@ def accelerate(model, data):
     from accelerate import Accelerator
 
     accelerator = Accelerator(mixed_precision="no" if ON_CPU else "fp16", cpu=ON_CPU)
-    optimizer, loader = torch.optim.AdamW(model.parameters(), 3e-3), torch.utils.data.DataLoader(data, 32)
+    optimizer, loader = (
+        torch.optim.AdamW(model.parameters(), 3e-3),
+        torch.utils.data.DataLoader(data, 32),
+    )
     model, optimizer, loader = accelerator.prepare(model, optimizer, loader)
     for batch in loader:
         accelerator.backward(model(**batch)["loss"])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""HOCKET_GRADIENT_WIRE beside NCCL. The real Gloo takes its place, and CPU tensors that of GPUs'."""
+"""HOCKET_GRADIENT_WIRE beside NCCL. The real Gloo takes its place, with CPU tensors."""
 
 import os
 

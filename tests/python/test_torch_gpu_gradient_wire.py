@@ -61,9 +61,14 @@ class Job:
                 exact = [*exact.chunk(mesh.shape[-1]), exact[:0]][mesh.get_coordinate()[-1]]
                 found = found.to_local()
             found = found.cpu().float()
-            least, greatest = ERRORS["off" if p.shape in SMALL else self.wire.replace("lowrank", "fp8")]
+            least, greatest = ERRORS[
+                "off" if p.shape in SMALL else self.wire.replace("lowrank", "fp8")
+            ]
             error = (found - exact).abs().max() / largest if len(exact) else 0
-            assert least / 2 <= error < greatest * (1 + (self.wire == "lowrank")) + rounding, (p.shape, error)
+            assert least / 2 <= error < greatest * (1 + (self.wire == "lowrank")) + rounding, (
+                p.shape,
+                error,
+            )
             if not mesh:
                 self.hashes.append(hashlib.sha256(found.numpy().tobytes()).hexdigest())
 
@@ -178,7 +183,7 @@ def overlap(job):
 
 
 def sharded_overlap(job):
-    """Without resharding, the backward pass has no all-gather that would wait for the other host."""
+    """Without resharding, the backward pass has no all-gather to wait for."""
     model, mesh = layers(job, 3).insert(1, Probe()), next(meshes(job))
     for module in model[0], model[2], model[3], model:
         fsdp.fully_shard(module, mesh=mesh, reshard_after_forward=False)
@@ -216,7 +221,9 @@ def check_programs(launch, tmp_path, monkeypatch, capfd, hosts, wire, programs):
     assert all(own == hashes[0] for own in hashes)
     log = capfd.readouterr().err
     assert "compresses the gradients in DDP's" in log
-    assert ("compresses the gradients in HSDP's" in log) == (sharded in programs and len(hosts) == 4)
+    assert ("compresses the gradients in HSDP's" in log) == (
+        sharded in programs and len(hosts) == 4
+    )
 
 
 def launcher(name):
@@ -257,4 +264,6 @@ def test_a_lost_rank_is_named(tmp_path, monkeypatch, name, hosts):
     monkeypatch.setenv("HOCKET_GRADIENT_WIRE", "fp8")
     errors = launcher(name)(hosts, tmp_path, run_and_lose, str(tmp_path / "said"), lost=(1,))
     for rank, error in enumerate(errors):
-        assert rank == 1 or error.startswith(hocket.PeerLost.__name__) and "rank 1 (" in error, error
+        assert rank == 1 or error.startswith(hocket.PeerLost.__name__) and "rank 1 (" in error, (
+            error
+        )

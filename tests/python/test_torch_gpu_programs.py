@@ -38,7 +38,9 @@ def program(function=None, *, lost=(), allocator=""):
 
 def network():
     torch.manual_seed(0)
-    return nn.Sequential(nn.Linear(64, 256), nn.BatchNorm1d(256), nn.ReLU(), nn.Linear(256, 8)).cuda()
+    return nn.Sequential(
+        nn.Linear(64, 256), nn.BatchNorm1d(256), nn.ReLU(), nn.Linear(256, 8)
+    ).cuda()
 
 
 def train(model, rank):
@@ -290,7 +292,9 @@ def device_assert_before_a_call(rank):
 def run_here(name, backend):
     function, lost, _ = PROGRAMS[name]
     with tempfile.TemporaryDirectory() as folder:
-        return gpu_device.run(2, Path(folder), lambda rank, *_: function(rank), backend, lost=lost)[0]
+        return gpu_device.run(2, Path(folder), lambda rank, *_: function(rank), backend, lost=lost)[
+            0
+        ]
 
 
 def run(name, backend):
@@ -298,7 +302,9 @@ def run(name, backend):
     if not (allocator := PROGRAMS[name][2]):
         return run_here(name, backend)
     variables = os.environ | {"PYTORCH_CUDA_ALLOC_CONF": allocator}
-    done = subprocess.run([sys.executable, __file__, name, backend], env=variables, capture_output=True)
+    done = subprocess.run(
+        [sys.executable, __file__, name, backend], env=variables, capture_output=True
+    )
     assert not done.returncode, done.stderr.decode()
 
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Unchanged scripts train with HOCKET_GRADIENT_WIRE on two emulated hosts. They need a real GPU."""
 
+import importlib.util
 import re
 import sys
 from pathlib import Path
@@ -45,7 +46,8 @@ def test_example(wire, record_property):
 @pytest.mark.parametrize("replace", ["gloo", "off"])
 def test_example_on_one_gpu(replace):
     command = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2"]
-    done = job.run([*command, EXAMPLE, "--device", "cuda"], {"HOCKET_REPLACE": replace})
+    variables = {"HOCKET_REPLACE": replace, "GLOO_SOCKET_IFNAME": "lo"}
+    done = job.run([*command, EXAMPLE, "--device", "cuda"], variables)
     assert done.returncode == 0 and accuracy(done.stdout) > 85, done.stdout
 
 
@@ -58,7 +60,8 @@ def test_example_on_one_gpu(replace):
     ],
 )
 def test_framework(framework, package, wire):
-    pytest.importorskip(package)
+    if not importlib.util.find_spec(package):  # an import could initialize CUDA before later forks
+        pytest.skip(f"{package} is not installed")
     outputs = on_two_hosts(wire, ROOT / "tests/gpu/trainer_job.py", framework)
     results = [re.search(r"losses (\S+) (\S+) weights (\w+)", output) for output in outputs]
     assert results[0][3] == results[1][3] and float(results[0][2]) < 0.7 * float(results[0][1])

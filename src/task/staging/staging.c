@@ -123,7 +123,8 @@ void hki_staging_unpin(hki_tasks *tasks)
     s->abandoned |= !hki_pinning_end(s->pinning, is_free, deadline_us);
     s->pinning = NULL;
     for (hki_staging_device *device = s->devices; device; device = device->next)
-        if (device->loading) s->abandoned |= !hki_pinning_end(device->loading, is_free, deadline_us);
+        if (device->loading)
+            s->abandoned |= !hki_pinning_end(device->loading, is_free, deadline_us);
     hki_lock_take(&tasks->engine->lock);
 }
 

@@ -109,8 +109,8 @@ typedef struct hki_staged {
     uint64_t record;      /* the position of that event among the communicator's */
     bool queried, ready;  /* that event has been queried; it is reached and the pool is usable */
     bool polled;
-    bool host_access; /* see hki_location */
-    size_t *arrays;   /* 4 * ranks entries, or NULL */
+    bool host_access;        /* see hki_location */
+    size_t *arrays;          /* 4 * ranks entries, or NULL */
     hki_block_owner *owners; /* of the blocks of `windows.whole` */
     uint32_t owners_capacity;
     hki_store backlog;

@@ -10,10 +10,7 @@
 /* A call is cut into windows of at least so many elements, to overlap kernels and exchanges. */
 enum { LEAST_WINDOW = 1 << 20, LEAST_WIDTH = 64 };
 
-static const hki_blocks *blocks_of(const hki_windows *w)
-{
-    return &w->whole->plan.blocks[HKI_IN];
-}
+static const hki_blocks *blocks_of(const hki_windows *w) { return &w->whole->plan.blocks[HKI_IN]; }
 
 static size_t length_in(const hki_windows *w, uint32_t block, size_t k)
 {
@@ -55,14 +52,11 @@ static void find_kept_messages(const hki_plan *p, size_t *is_kept)
         if (s->kind == HKI_STEP_RECV && s->slice.buf == HKI_TEMP) is_kept[s->peer] = true;
 }
 
-hk_status hki_staging_codec_divide(hk_request *t, int tag, char error[160])
+hk_status hki_staging_codec_divide(hk_request *t, char error[160])
 {
     const hki_staging *s = t->tasks->staging;
     hki_staged *op = t->staged;
     hki_windows *w = &op->windows;
-    hk_status status;
-    w->whole = hki_cache_get_exact(&t->tasks->cache, &w->call, w->wish, tag, &status, error);
-    if (!w->whole) return status;
     const hki_blocks *blocks = blocks_of(w);
     if (!hki_staged_arrays(op) || !HKI_RESERVE(op->owners, 0, blocks->n, op->owners_capacity))
         return hki_no_memory(error);
@@ -85,14 +79,14 @@ hk_status hki_staging_codec_divide(hk_request *t, int tag, char error[160])
                  1U << hki_log2_ceil((uint32_t)((w->table_bytes + unit_bytes) / 64 + 1)));
         return HK_UNSUPPORTED;
     }
-    size_t longest = 0;
+    size_t longest = 1;
     for (uint32_t b = 0; b < blocks->n; b++)
         longest = hki_max(longest, blocks->len[b]);
-    const size_t widest = (s->window_bytes - w->table_bytes) / unit_bytes * unit;
+    const size_t widest = (s->window_bytes - w->table_bytes) / hki_max(unit_bytes, 1) * unit;
     const size_t wanted = hki_max(
         (longest + widest - 1) / widest,
         hki_min(1 + longest * blocks->n / LEAST_WINDOW, HKI_WINDOW_BUFFERS / 2));
-    w->width = hki_round_up((longest + wanted - 1) / wanted, unit);
+    w->width = hki_max(hki_round_up((longest + wanted - 1) / wanted, unit), unit);
     w->total = (longest + w->width - 1) / w->width;
     return HK_OK;
 }
@@ -271,12 +265,11 @@ bool hki_staging_codec_queue(hk_request *t, size_t k, uint32_t stage, uint8_t *s
                     .received_at = kernels->input + w->table_bytes,
                     .operands_at = kernels->input + steps_bytes};
     count_bytes(t, k, stage, s.sent, s.received);
-    hki_gpu_launch launch = {
-        .codec = w->call.codec,
-        .input = received,
-        .input_bytes = w->table_bytes + to_offsets(s.received, w->call.ranks),
-        .output = sent,
-        .output_bytes = to_offsets(s.sent, w->call.ranks)};
+    hki_gpu_launch launch = {.codec = w->call.codec,
+                             .input = received,
+                             .input_bytes = w->table_bytes + to_offsets(s.received, w->call.ranks),
+                             .output = sent,
+                             .output_bytes = to_offsets(s.sent, w->call.ranks)};
     walk(&s, stage);
     launch.steps = s.step_count;
     launch.tiles = (s.longest + HKI_KERNEL_TILE - 1) / HKI_KERNEL_TILE;

@@ -19,8 +19,8 @@
 
 #include "task/staging/staging.h"
 
-/* Sets up the windows of a call that runs its codec on the GPU. After an error, `error` says why. */
-hk_status hki_staging_codec_divide(hk_request *, int tag, char error[160]);
+/* Cuts the blocks of `windows.whole` into windows. After an error, `error` says why. */
+hk_status hki_staging_codec_divide(hk_request *, char error[160]);
 /* Returns the exchange after a stage of window k. Its counts last until the next call. */
 hki_call hki_staging_codec_exchange(const hk_request *, size_t k, uint32_t stage);
 /* Queues a stage of window k on the stream HKI_TO_HOST. Returns false after a driver error. */

@@ -146,10 +146,13 @@ static hk_status plan_ends(hk_request *t, int tag, char error[160])
 static hk_status plan_with_kernels(hk_request *t, int tag, char error[160])
 {
     hki_windows *w = &t->staged->windows;
-    hk_status status = hki_staging_codec_divide(t, tag, error);
+    hk_status status;
+    w->whole = hki_cache_get_exact(&t->tasks->cache, &w->call, w->wish, tag, &status, error);
+    if (!w->whole) return status;
+    w->signature = w->whole->signature;
+    status = hki_staging_codec_divide(t, error);
     if (!status) status = hki_staging_load_kernels(t, error);
     if (status) return status;
-    w->signature = w->whole->signature;
     w->signature.wire |= HKI_ON_GPU;
     w->signature.algorithm ^= HKI_GPU_CODEC;
     w->wish = 0; /* the exchanges are other operations */

@@ -27,7 +27,7 @@ from ._two_level import TwoLevel
 NEEDS_NATIVE = "GPU tensors need hocket's native backend: see `python -m hocket.torch build`"
 
 _by_group = WeakTable()
-_closers: list[weakref.finalize[Any, Any]] = []
+_closers: list[Any] = []
 
 
 def _their_backend(group: Any, device: torch.device) -> Any:
@@ -41,7 +41,11 @@ def _is_nccl(backend: Any) -> bool:
 
 def _host_group(like: Any, store: Any, ranks: list[int], device: torch.device) -> Any:
     """Returns a group of these global ranks, with a backend of the same class as ``like``."""
-    rank, kinds, timeout = ranks.index(dist.get_rank()), dist.ProcessGroup.BackendType, _timeout(like)
+    rank, kinds, timeout = (
+        ranks.index(dist.get_rank()),
+        dist.ProcessGroup.BackendType,
+        _timeout(like),
+    )
     if _is_nccl(like):
         options = dist.ProcessGroupNCCL.Options(is_high_priority_stream=True)
         options._timeout, options.global_ranks_in_group = timeout, ranks
@@ -88,7 +92,9 @@ class _Hosts:
 
 
 def _create(group: Any, like: Any, device: torch.device) -> Any:
-    store = dist.PrefixStore("hocket_gradients", dist.distributed_c10d._get_process_group_store(group))
+    store = dist.PrefixStore(
+        "hocket_gradients", dist.distributed_c10d._get_process_group_store(group)
+    )
     o = _connect.describe(store, group.rank(), group.size(), _timeout(like), "gradients")
     o.global_ranks_in_group = dist.get_process_group_ranks(group)
     joined, is_native = _connect.connect(o, None, HOCKET)
@@ -106,7 +112,9 @@ def _create(group: Any, like: Any, device: torch.device) -> Any:
     if 1 < len(hosts) < group.size():
         backend = _Hosts(backend, list(hosts.values()), like, device)
     _closers.append(weakref.finalize(group, backend.shutdown))
-    _closers[-1].atexit = False  # hocket ends its communicators itself, after the program's handlers
+    _closers[
+        -1
+    ].atexit = False  # hocket ends its communicators itself, after the program's handlers
     return backend
 
 

@@ -144,7 +144,9 @@ class HierarchicalState:
     def _average(self, buffer: Tensor) -> Any:
         self.intra_group = intra = resolve_group(self.intra_group, "HierarchicalState")
         self.inter_group = inter = resolve_group(self.inter_group, "HierarchicalState")
-        self._sums = self._sums or TwoLevel(intra, inter if inter.size() > 1 else None, intra.size())
+        self._sums = self._sums or TwoLevel(
+            intra, inter if inter.size() > 1 else None, intra.size()
+        )
         return self._sums.average(buffer, intra.size() * inter.size())
 
 

@@ -5,8 +5,8 @@ A bucket takes two all_reduces, and the second depends on the first. Ranks must 
 same order, so no callback or thread does. The hook issues a bucket's first one, and a later
 bucket's hook waits for it and issues the second. The last hook completes all buckets.
 
-With a GPU, no earlier hook waits, since the CPU must run ahead of it. The last one issues all second
-all_reduces from a side stream, while the GPU is still in the backward pass.
+With a GPU, no earlier hook waits, since the CPU must run ahead of it. The last one issues the
+second all_reduces from a side stream, while the GPU is still in the backward pass.
 
 A step with a non-finite gradient clears the residuals, because the program will skip it.
 Under tensor parallelism it clears only that parameter's. A gradient that is ten times the recent

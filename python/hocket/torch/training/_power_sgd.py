@@ -12,8 +12,8 @@ by itself: one that is zero stays zero, where Adam would amplify any noise to a 
 A rank's residual is the part of its own M outside the basis. M minus the result would save a
 product, but the residuals would then drift apart without bound if the ranks' data differ.
 
-The products run where the gradient is. Only the summed factors visit the CPU, whose orthonormalizing
-and rounding give all ranks the same bits. Rounded factors fit into bf16, so TF32 keeps them exact.
+The products run where the gradient is. Only the summed factors visit the CPU, where all ranks
+orthonormalize and round them alike. Rounded factors fit into bf16, so TF32 keeps them exact.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class Matrix:
 
     def read_first(self, basis: Tensor, counts: Tensor) -> int:
         """Returns the second message's size. That has a table's changed rows if they are fewer."""
-        size = self.residual.shape[1] * int(counts.count_nonzero())
+        size: int = self.residual.shape[1] * int(counts.count_nonzero())
         if len(counts) and size <= self.max_second_size:
             self._rows = counts.nonzero().view(-1).to(self.residual.device)
             return size

@@ -43,7 +43,8 @@ class TwoLevel:
 
     def __init__(self, intra: Any, inter: Any, shards: int, check: Step | None = None) -> None:
         self.intra, self.inter, self._shards, self._check = intra, inter, shards, check
-        self._size, self._rank = (intra.size(), intra.rank()) if intra else (1, 0)
+        self._size: int = intra.size() if intra else 1
+        self._rank: int = intra.rank() if intra else 0
         self._stream = SideStream()
 
     def _reduce_scatter(self, output: Tensor, source: Tensor) -> Tensor:

@@ -263,7 +263,8 @@ def _reduce(
     ]
     buffer.div_(group.size())
     # The uncompressed reduction also counts the ranks that have used each large parameter.
-    flags = torch.tensor(used, dtype=buffer.dtype, device="cpu").to(buffer.device, non_blocking=True)
+    flags = torch.tensor(used, dtype=buffer.dtype, device="cpu")
+    flags = flags.to(buffer.device, non_blocking=True)
     exact = torch.cat([buffer.index_select(0, small), flags])
     parts = []
 
