@@ -39,7 +39,7 @@ def launch(hosts, place, body, *args, **options):
     "hosts, wire, chosen",
     [
         ("abba", "fp8", (programs.ddp, programs.sharded, programs.overlap)),
-        ("ababa", "lowrank", (programs.ddp,)),
+        ("ababa", "lowrank", (programs.ddp, programs.uneven_inputs)),
         ("aab", "int8", (programs.ddp, programs.sharded, programs.overlap)),
         ("ab", "fp8", (programs.ddp, programs.sharded, programs.overlap)),
     ],

@@ -109,6 +109,18 @@ def ddp(job):
     assert job.hashes[-len(SCALES) :] == job.hashes[-2 * len(SCALES) : -len(SCALES)]
 
 
+def uneven_inputs(job):
+    """Rank 0 joins one step early, and then runs the hook outside of a backward pass."""
+    for divides_by_all in True, False:
+        model = DDP(job.model(), bucket_cap_mb=0.05, find_unused_parameters=True)
+        with model.join(divide_by_initial_world_size=divides_by_all):
+            job.check(job.backward(model))
+            if job.rank:
+                found = job.backward(model).module.weights[1].grad.cpu()
+                total = sum(job.gradients(rank)[1] for rank in range(1, job.ranks))
+                torch.testing.assert_close(found, total / (job.ranks - (not divides_by_all)))
+
+
 def meshes(job):
     """init_device_mesh would choose NCCL for a GPU, whatever the default group has."""
     yield dist.DeviceMesh.from_group(dist.group.WORLD, job.device.type)
@@ -178,7 +190,7 @@ class Probe(nn.Module):
 
 def overlap(job):
     is_first_host = os.environ["HOCKET_HOST_KEY"] == "a"
-    model = layers(job, 6).insert(1, Probe())
+    model = layers(job, 6).insert(0, Probe())
     backward_before_the_other_host(job, DDP(model, bucket_cap_mb=0.05), "ddp", is_first_host)
 
 
@@ -234,17 +246,17 @@ def launcher(name):
     )
 
 
-EVERYTHING = ddp, sharded, overlap, sharded_overlap
+EVERYTHING = ddp, uneven_inputs, sharded, overlap, sharded_overlap
 CASES = [
     ("hocket", "ab", "fp8", EVERYTHING),
-    ("hocket", "ab", "lowrank", (ddp, overlap)),
+    ("hocket", "ab", "lowrank", (ddp, uneven_inputs, overlap)),
     ("gloo", "aabb", "fp8", EVERYTHING),
-    ("gloo", "aab", "lowrank", (ddp, overlap)),
+    ("gloo", "aab", "lowrank", (ddp, uneven_inputs, overlap)),
     ("nccl", "ab", "fp8", EVERYTHING),
-    ("nccl", "ab", "lowrank", (ddp, overlap)),
+    ("nccl", "ab", "lowrank", (ddp, uneven_inputs, overlap)),
     ("nccl", "aabb", "fp8", EVERYTHING),
     ("nccl", "aab", "int8", (ddp, sharded)),
-    ("nccl", "abba", "lowrank", (ddp, overlap)),
+    ("nccl", "abba", "lowrank", (ddp, uneven_inputs, overlap)),
     ("real gloo", "aab", "fp8", (ddp, sharded)),
 ]
 

@@ -65,7 +65,7 @@ def test_training(tmp_path, capfd, method):
         ("ab", "fp8", wire.EVERYTHING),
         ("aabb", "fp8", wire.EVERYTHING),
         ("aab", "fp8", (wire.ddp, wire.sharded)),
-        ("abba", "lowrank", (wire.ddp, wire.overlap)),
+        ("abba", "lowrank", (wire.ddp, wire.uneven_inputs, wire.overlap)),
     ],
 )
 def test_compression_beside_gloo(tmp_path, monkeypatch, capfd, hosts, codec, programs):

@@ -38,7 +38,7 @@ from ..extension._build_lock import report
 from ..optimization import _fsdp_distributed, _overlap
 from ._beside import NEEDS_NATIVE, backend_beside, close_all
 from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
-from ._last_bucket import PendingBuckets
+from ._last_bucket import PendingBuckets, may_defer
 from ._low_rank import CODEC, LowRank, overlapping_buckets
 from ._power_sgd import MAX_RANK
 from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings
@@ -252,7 +252,7 @@ class _Hook:
             return self._start_low_rank(self.low_rank, bucket, divisor)
         work = self._start(bucket, divisor)
         if isinstance(work, Reduction) or self._pending:
-            return self._pending.add(bucket, work)
+            return self._pending.add(bucket, work, may_defer(self.model))
         if is_in_backward and bucket.is_last():
             # DDP waits next, but `then` would turn an error such as PeerLost into RuntimeError.
             torch.autograd.Variable._execution_engine.queue_callback(

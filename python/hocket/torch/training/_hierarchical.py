@@ -159,4 +159,4 @@ def hierarchical_hook(
             f"rank {dist.get_rank()}: hierarchical_hook: sparse gradients cannot be sharded: pass "
             "sparse=False to the embedding, or use DDP without this hook"
         )
-    return state._pending.add(bucket, state._average(bucket.buffer()))
+    return state._pending.add(bucket, state._average(bucket.buffer()), defers=False)

@@ -5,8 +5,8 @@ A bucket takes two all_reduces, and the second depends on the first. Ranks must 
 same order, so no callback or thread does. The hook issues a bucket's first one, and a later
 bucket's hook waits for it and issues the second. The last hook completes all buckets.
 
-With a GPU, no earlier hook waits, since the CPU must run ahead of it. The last one issues the
-second all_reduces from a side stream, while the GPU is still in the backward pass.
+With a GPU, no hook waits, since the CPU must run ahead of it. The second all_reduces follow when
+the CPU has ended the backward pass, on a side stream, while the GPU is still in it.
 
 A step with a non-finite gradient clears the residuals, because the program will skip it.
 Under tensor parallelism it clears only that parameter's. A gradient that is ten times the recent
@@ -37,7 +37,7 @@ from torch import Tensor
 
 from ..backend._group import Part
 from ._gradient_parts import BLOCKS
-from ._last_bucket import after_last_bucket, new_future
+from ._last_bucket import after_last_bucket, may_defer, new_future
 from ._power_sgd import Matrix, choose_rank
 from ._sibling_groups import RANK_ORDER
 from ._side_stream import SideStream
@@ -225,7 +225,7 @@ class LowRank:
     def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
         self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
         self._stage_size = sum(parameter.numel() for parameter in parameters) // _STAGES
-        self._stream = SideStream()
+        self._is_on_gpu, self._stream = not parameters[0].is_cpu, SideStream()
         count = sum(bool(choose_rank(parameter, rank)) for parameter in parameters)
         self.summary = f"low-rank factors for {count} of {len(parameters)} parameters, in {CODEC}"
         self._parameters: dict[Tensor, _Parameter] = {}
@@ -250,7 +250,7 @@ class LowRank:
         own = self._bucket(bucket.index(), bucket.parameters())
         own.issue_first(backend, bucket.buffer(), divisor)
         self._issued += len(bucket.buffer())
-        turn = self._issued + self._stage_size if bucket.buffer().is_cpu else math.inf
+        turn = math.inf if self._is_on_gpu else self._issued + self._stage_size
         self._before_second.append((own, turn))
         self._issue_second(self._issued)
         return self._future(bucket, own)
@@ -261,7 +261,7 @@ class LowRank:
 
     def _future(self, bucket: Any, own: _Bucket | _ExactBucket) -> Any:
         self._pending.append((own, bucket.buffer(), future := new_future(bucket.buffer())))
-        after_last_bucket(bucket, self._finish)
+        after_last_bucket(bucket, self._finish, self._is_on_gpu and may_defer(self._model))
         return future
 
     def _issue_second(self, issued: float) -> None:
