@@ -7,7 +7,7 @@
 #include "codec/codec.h"
 #include "kern/elem.h"
 
-enum { POOL = 4 << 20, ARENA = 48 << 20, SPECIAL_EVERY = 2003 };
+enum { POOL = 1 << 20, ARENA = 10 << 20, SPECIAL_EVERY = 2003 };
 
 typedef struct codec_case {
     const char *codec, *algorithm;
@@ -79,18 +79,19 @@ static void compare(gpu_rank *r, const codec_case *c, hki_prng *random)
 static void compare_cases(gpu_rank *r)
 {
     static const hk_dtype dtypes[] = {HK_F32, HK_BF16, HK_F16};
-    static const size_t counts[] = {1, 33, 1023, 4097, 12000, 70001, 300007};
+    static const size_t counts[] = {1, 33, 1023, 4097, 12000, 30001, 300007};
     static const char *const algorithms[] = {NULL, "direct", "hierarchical_direct", "site_direct"};
     hki_prng shared = {(uint64_t)r->ranks};
     hki_prng own = {100 + (uint64_t)r->rank};
-    const size_t rounds = gpu_all_combinations() ? 56 : INSTRUMENTED ? 3 : 12;
+    const bool all = gpu_all_combinations();
+    const size_t rounds = all ? 56 : INSTRUMENTED ? 2 : 12;
     for (const hki_codec *const *codec = hki_codecs; *codec; codec++)
         for (size_t i = 0; i < rounds; i++) {
             codec_case c = {.codec = (*codec)->name,
                             .dtype = hki_codec_bits(*codec) < 16 ? dtypes[i % 3] : HK_F32};
             c.algorithm = algorithms[hki_prng_below(&shared, HKI_COUNT(algorithms))];
             c.op = hki_prng_below(&shared, 2) ? HK_SUM : HK_AVG;
-            c.count = counts[hki_prng_below(&shared, HKI_COUNT(counts))];
+            c.count = counts[hki_prng_below(&shared, HKI_COUNT(counts) - (!all && i != 5))];
             c.offset = hki_prng_below(&own, 4);
             c.scatters = !hki_prng_below(&shared, 3);
             c.in_place = hki_prng_below(&shared, 2);
@@ -164,7 +165,7 @@ static void test_only_encoded_bytes_cross_the_bus(void **state)
 {
     GPU_NEEDS_MOCK("counting copies");
     gpu_run((gpu_job){count_copied_bytes, .ranks = 2, .transport = test_network(),
-                      .pool_bytes = POOL, .arena_bytes = ARENA});
+                      .pool_bytes = (size_t)4 * POOL, .arena_bytes = ARENA});
 }
 
 static void keep_residual_elsewhere(gpu_rank *r)

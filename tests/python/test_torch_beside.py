@@ -2,6 +2,7 @@
 """HOCKET_GRADIENT_WIRE beside NCCL. The real Gloo takes its place, with CPU tensors."""
 
 import os
+from datetime import timedelta
 
 import pytest
 from ranks import start
@@ -75,3 +76,25 @@ def wait_for_a_dead_neighbor(rank, ranks, device, place):
 
 def test_a_rank_that_dies_outside_hocket_is_named(tmp_path):
     launch("aabb", tmp_path, wait_for_a_dead_neighbor, str(tmp_path / "said"), lost=(1,))
+
+
+def test_a_dead_rank_is_named_although_gloo_fails_first(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOCKET_GRADIENT_WIRE", "fp8")
+    errors = launch("aabb", tmp_path, programs.run_and_lose, str(tmp_path / "said"), lost=(1,))
+    programs.check_errors(errors)
+
+
+def only_on_rank_0(rank, ranks, place):
+    os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+    start(rank, ranks, place, name="gloo")
+    if rank:
+        return programs.wait_until(place)
+    _beside._WARNING_SECONDS, _beside._timeout = 0.1, lambda _: timedelta(seconds=1)
+    with pytest.raises(hocket.Mismatch, match=r"ranks \[1\] .* same HOCKET_GRADIENT_WIRE"):
+        _beside.backend_beside(dist.group.WORLD, contract.CPU)
+    programs.say(place)
+
+
+def test_a_rank_without_the_variable_is_named(tmp_path, capfd):
+    contract.run(2, tmp_path, only_on_rank_0)
+    assert capfd.readouterr().err.count("for ranks [1] to compress gradients") == 1

@@ -271,11 +271,13 @@ def run_and_lose(rank, ranks, device, place):
     return lose_a_rank(Job(device, place))
 
 
+def check_errors(errors):
+    for error in errors[:1] + errors[2:]:
+        assert error.startswith(hocket.PeerLost.__name__) and "rank 1 (" in error, error
+
+
 @pytest.mark.parametrize("name, hosts", [("hocket", "ab"), ("nccl", "ab"), ("nccl", "aabb")])
 def test_a_lost_rank_is_named(tmp_path, monkeypatch, name, hosts):
     monkeypatch.setenv("HOCKET_GRADIENT_WIRE", "fp8")
     errors = launcher(name)(hosts, tmp_path, run_and_lose, str(tmp_path / "said"), lost=(1,))
-    for rank, error in enumerate(errors):
-        assert rank == 1 or error.startswith(hocket.PeerLost.__name__) and "rank 1 (" in error, (
-            error
-        )
+    check_errors(errors)

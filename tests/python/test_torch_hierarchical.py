@@ -147,14 +147,14 @@ def check_overlap_and_order(state, rank, place):
     """Host a passes through backward up to its last bucket before host b begins."""
     calls = []
 
-    def recorded(name):
-        original = getattr(dist, name)
+    def recorded(name, owner=dist.ProcessGroup):
+        original = getattr(owner, name)
 
         def call(*arguments, **options):
             calls.append((name, threading.get_ident()))
             return original(*arguments, **options)
 
-        return mock.patch.object(dist, name, call)
+        return mock.patch.object(owner, name, call)
 
     def hook(state, bucket):
         if calls and bucket.is_last():
@@ -167,8 +167,8 @@ def check_overlap_and_order(state, rank, place):
     loss = loss_of(model, 0, rank)
     if rank >= 2:
         wait_until(place)
-    scatter, gather = "reduce_scatter_single", "all_gather_single"
-    with recorded(scatter), recorded("all_reduce"), recorded(gather):
+    scatter, gather = "_reduce_scatter_base", "_allgather_base"
+    with recorded(scatter), recorded("all_reduce", dist), recorded(gather):
         loss.backward()
     buckets = len(calls) // 3
     expected = [scatter, "all_reduce"] * buckets + [gather] * buckets

@@ -9,6 +9,7 @@ the names of the program's later groups depend on it.
 
 from __future__ import annotations
 
+import time
 import weakref
 from collections.abc import Sequence
 from typing import Any
@@ -18,13 +19,16 @@ import torch.distributed as dist
 from torch import Tensor
 
 from ..._weak import WeakTable
+from .._errors import Mismatch
 from ..backend import _connect
 from ..backend._group import Part
 from ..backend._registry import is_cuda_build
 from ..base._behavior import HOCKET
+from ..extension._build_lock import report
 from ._two_level import TwoLevel
 
 NEEDS_NATIVE = "GPU tensors need hocket's native backend: see `python -m hocket.torch build`"
+_POLL_SECONDS, _WARNING_SECONDS = 0.02, 5
 
 _by_group = WeakTable()
 _closers: list[Any] = []
@@ -91,13 +95,36 @@ class _Hosts:
             group.shutdown()
 
 
+def _await_ranks(o: Any) -> None:
+    """A rank without the variable cannot say so, and waits for the others in its own backend."""
+    keys = {f"uses_hocket/{rank}": rank for rank in o.global_ranks_in_group}
+    o.store.set(f"uses_hocket/{dist.get_rank()}", "")
+    begin, has_warned = time.monotonic(), False
+    while not o.store.check(list(keys)):
+        time.sleep(_POLL_SECONDS)
+        is_late = (seconds := time.monotonic() - begin) > o.timeout.total_seconds()
+        if is_late or (seconds > _WARNING_SECONDS and not has_warned):
+            absent = [rank for key, rank in keys.items() if not o.store.check([key])]
+            text = (
+                f"rank {dist.get_rank()} has waited {seconds:.0f} s for ranks {absent} to compress "
+                "gradients: check that all ranks have hocket, and the same HOCKET_GRADIENT_WIRE"
+            )
+            if absent and is_late:
+                raise Mismatch(text)
+            if has_warned := bool(absent):
+                report(text)
+
+
 def _create(group: Any, like: Any, device: torch.device) -> Any:
     store = dist.PrefixStore(
         "hocket_gradients", dist.distributed_c10d._get_process_group_store(group)
     )
     o = _connect.describe(store, group.rank(), group.size(), _timeout(like), "gradients")
     o.global_ranks_in_group = dist.get_process_group_ranks(group)
-    joined, is_native = _connect.connect(o, None, HOCKET)
+    _await_ranks(o)
+    remedy = "" if dist.get_rank() else "Unsetting HOCKET_GRADIENT_WIRE"
+    behavior = HOCKET._replace(cpu_only_setting=remedy)
+    joined, is_native = _connect.connect(o, None, behavior)
     handle = joined[0]
     if not is_native:
         handle.destroy(0.0)
@@ -105,7 +132,7 @@ def _create(group: Any, like: Any, device: torch.device) -> Any:
     from ..backend._native import NativeBackend
 
     handle.name_group(o.group_id, o.global_ranks_in_group)
-    backend: Any = NativeBackend(o, joined, HOCKET)
+    backend: Any = NativeBackend(o, joined, behavior)
     hosts: dict[int, list[int]] = {}
     for rank in range(group.size()):
         hosts.setdefault(handle.lib.hold.hk_tool_host_of(handle.at, rank), []).append(rank)

@@ -51,7 +51,7 @@ _OWN_HOOK = "the program has its own communication hook"
 _NOT_HOCKET = "the backend is not hocket: set HOCKET_REPLACE=gloo"
 _UNKNOWN_SIBLINGS = (
     "other groups may have replicas of the gradients, and their hosts are unknown: "
-    "use the backend 'cpu:hocket,cuda:nccl'"
+    "give hocket the CPU, as in the backend 'cpu:hocket,cuda:nccl'"
 )
 _FSDP_NEEDS: _patches.Needs = dict(
     [(_patches.PATCHES["fsdp_reductions"].names[0], ()), _patches.FRAMES["fsdp_gradients"][:2]]
@@ -114,7 +114,8 @@ def _select(what: str, backend: Any, wire: str) -> str | None:
         op, why = what.split()[-1].encode(), ctypes.c_char_p()
         if handle.lib.hold.hk_tool_codec(handle.at, op, wire.encode(), ctypes.byref(why)):
             return _name(wire)
-        _decline(what, (why.value or b"").decode())
+        others = ". Other groups may differ" * (handle.ranks < dist.get_world_size())
+        _decline(what, (why.value or b"").decode() + others)
     return None
 
 

@@ -12,25 +12,24 @@ CPU nor the stream of the backward pass.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
+from ..._errors import Error, PeerLeft
 from ..backend._group import Part
 from ._gradient_parts import BLOCKS
 from ._side_stream import SideStream
 
 _POLL_SECONDS, _CHECK_SECONDS = 2e-5, 0.1
+_DEATH_SECONDS = 1.0  # a dying process closes its sockets before it is gone
 Step = Callable[[], Any]
-
-
-def _renamed(name: str, before_2_13: str) -> Any:
-    return getattr(dist, name, None) or getattr(dist, before_2_13)
 
 
 class TwoLevel:
@@ -47,8 +46,22 @@ class TwoLevel:
         self._rank: int = intra.rank() if intra else 0
         self._stream = SideStream()
 
+    @contextlib.contextmanager
+    def _phase(self, device: torch.device, *, after_current: bool) -> Iterator[Any]:
+        """Yields the side stream. An error that follows from a rank's death names that rank."""
+        try:
+            with self._stream.enter(device, after_current=after_current) as stream:
+                yield stream
+        except RuntimeError as error:
+            if self._check and self.intra:
+                self.intra.abort()  # NCCL's kernels would wait for good, and block the context
+            if isinstance(error, PeerLeft) or not isinstance(error, Error):
+                deadline = time.monotonic() + _DEATH_SECONDS
+                self._poll(lambda: time.monotonic() > deadline)
+            raise
+
     def _reduce_scatter(self, output: Tensor, source: Tensor) -> Tensor:
-        _renamed("reduce_scatter_single", "reduce_scatter_tensor")(output, source, group=self.intra)
+        self.intra._reduce_scatter_base(output, source).wait()
         return output
 
     def _sum_on_host(self, tensor: Tensor) -> tuple[Tensor | None, Step]:
@@ -69,7 +82,7 @@ class TwoLevel:
                 for owner, shard in enumerate(shards):
                     self.intra.broadcast(shard, owner).wait()
             elif self._size > 1:
-                _renamed("all_gather_single", "all_gather_into_tensor")(padded, own, self.intra)
+                self.intra._allgather_base(padded, own).wait()
             if padding:
                 tensor.copy_(padded[: len(tensor)])
 
@@ -77,7 +90,7 @@ class TwoLevel:
 
     def average(self, tensor: Tensor, ranks: int) -> Reduction:
         """Starts to average in place, with the compression that ``inter`` has by default."""
-        with self._stream.enter(tensor.device, after_current=True):
+        with self._phase(tensor.device, after_current=True):
             shard, gather = self._sum_on_host(tensor.div_(ranks))  # or the sum could overflow
             work = self.inter and dist.all_reduce(shard, group=self.inter, async_op=True)
         return Reduction(functools.partial(self._finish, [tensor], work, [gather]))
@@ -92,7 +105,7 @@ class TwoLevel:
         ranks = sum(map(len, hosts))
         across: list[Part] = []
         steps: list[Step] = []
-        with self._stream.enter(parts[0].input.device, after_current=True):
+        with self._phase(parts[0].input.device, after_current=True):
             for part in parts:
                 if options.reduceOp == dist.ReduceOp.AVG:  # which then divides by the hosts
                     part.input.div_(ranks / len(hosts))
@@ -119,20 +132,16 @@ class TwoLevel:
         The side stream reads the inputs, so they must not return to the allocator before this.
         """
         device = inputs[0].device
-        try:
-            with self._stream.enter(device, after_current=False) as stream:
-                if work:
-                    self._poll(work.is_completed)
-                    work.wait()
-                for step in steps:
-                    step()
-            if stream is not None and steps:
-                self._poll((event := stream.record_event()).query)
-                torch.accelerator.current_stream(device).wait_event(event)
-        except RuntimeError:
-            if self._check and self.intra:
-                self.intra.abort()  # NCCL's kernels would wait for good, and block the context
-            raise
+        with self._phase(device, after_current=False) as stream:
+            if work:
+                self._poll(work.is_completed)
+                work.wait()
+            for step in steps:
+                step()
+            if stream is None or not steps:
+                return
+            self._poll((event := stream.record_event()).query)
+        torch.accelerator.current_stream(device).wait_event(event)
 
     def _poll(self, is_done: Callable[[], bool]) -> None:
         check_time = time.monotonic() + _CHECK_SECONDS

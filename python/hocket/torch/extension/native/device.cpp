@@ -80,10 +80,10 @@ bool is_cuda_memory(const Caller &caller, const void *address)
 void print_gpu_notice(const char *cpu_only_setting)
 {
     static std::atomic<bool> printed{false};
-    if (printed.exchange(true)) return;
+    if (!*cpu_only_setting || printed.exchange(true)) return;
     std::fprintf(stderr,
                  "hocket: support for CUDA tensors is experimental, and was tested only on a mock "
-                 "driver. %s leaves them to Gloo\n",
+                 "driver. %s keeps them from hocket\n",
                  cpu_only_setting);
 }
 

@@ -12,7 +12,7 @@ namespace hocket {
 // Throws the driver's error, unless that is a failed kernel's.
 bool is_cuda_memory(const Caller &, const void *);
 
-// Prints, once per process, that GPU tensors are experimental.
+// Prints, once per process, that GPU tensors are experimental. Without a setting it prints nothing.
 void print_gpu_notice(const char *cpu_only_setting);
 
 // Returns a stream for work that follows an operation, and must not queue behind the program's.
