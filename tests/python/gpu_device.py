@@ -116,6 +116,7 @@ def _rank(
     name: str,
     bind: bool,
     hosts: str,
+    destroys: bool,
     *args: Any,
 ) -> Any:
     torch.set_num_threads(1)
@@ -142,7 +143,8 @@ def _rank(
     is_hocket = _group._backend_for(dist.group.WORLD, device) is not None
     assert is_hocket == (name not in ("nccl", "real gloo"))
     result = body(rank, ranks, device, *args)
-    dist.destroy_process_group()
+    if destroys:  # NCCL would wait for a lost rank
+        dist.destroy_process_group()
     return result
 
 
@@ -163,7 +165,7 @@ def run(
     """
     if device_type() == MOCK:
         _library()  # here, outside the time limit of the ranks
-    return launcher.run(ranks, place, _rank, body, name, bind, hosts, *args, lost=lost)
+    return launcher.run(ranks, place, _rank, body, name, bind, hosts, not lost, *args, lost=lost)
 
 
 def delay(milliseconds: float) -> None:

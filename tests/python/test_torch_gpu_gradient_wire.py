@@ -279,5 +279,7 @@ def check_errors(errors):
 @pytest.mark.parametrize("name, hosts", [("hocket", "ab"), ("nccl", "ab"), ("nccl", "aabb")])
 def test_a_lost_rank_is_named(tmp_path, monkeypatch, name, hosts):
     monkeypatch.setenv("HOCKET_GRADIENT_WIRE", "fp8")
+    # Here NCCL uses sockets within a host too. Its watchdog would see their end, and abort.
+    monkeypatch.setenv("TORCH_NCCL_ASYNC_ERROR_HANDLING", "0")
     errors = launcher(name)(hosts, tmp_path, run_and_lose, str(tmp_path / "said"), lost=(1,))
     check_errors(errors)

@@ -83,9 +83,10 @@ hk_status hki_staging_codec_divide(hk_request *t, char error[160])
     for (uint32_t b = 0; b < blocks->n; b++)
         longest = hki_max(longest, blocks->len[b]);
     const size_t widest = (s->window_bytes - w->table_bytes) / hki_max(unit_bytes, 1) * unit;
-    const size_t wanted = hki_max(
-        (longest + widest - 1) / widest,
-        hki_min(1 + longest * blocks->n / LEAST_WINDOW, HKI_WINDOW_BUFFERS / 2));
+    /* Each exchange pays the link's latency, which may exceed what the overlap saves. */
+    const size_t overlapping = hki_layout_has_high_latency(l) ? 1 : HKI_WINDOW_BUFFERS / 2;
+    const size_t wanted = hki_max((longest + widest - 1) / widest,
+                                  hki_min(1 + longest * blocks->n / LEAST_WINDOW, overlapping));
     w->width = hki_max(hki_round_up((longest + wanted - 1) / wanted, unit), unit);
     w->total = (longest + w->width - 1) / w->width;
     return HK_OK;
