@@ -147,6 +147,33 @@ def sharded(job):
         job.check(job.backward(model), rounding=0.02)
 
 
+def read_on_one_rank(job):
+    """Rank 0 reads a gradient during the backward pass, and so waits earlier than its neighbors."""
+
+    def read(gradient):
+        assert len(gradient.to_local())
+
+    for mesh in [*meshes(job), *replicated_on_hosts(job)]:
+        model = layers(job, 3).insert(2, Probe())
+        for module in model[0], model[1], model[3], model:
+            fsdp.fully_shard(module, mesh=mesh)
+        sums = []
+        for reads in False, True:
+            if reads and not job.rank:
+                model[2].hook.append(lambda _, last=model[3]: read(last.weight.grad))
+            model.zero_grad()
+            model(torch.ones(4, 160, device=job.device) * job.rank).sum().backward()
+            sums.append([p.grad.to_local().cpu() for p in model.parameters()])
+        torch.testing.assert_close(*sums, rtol=0, atol=0)
+
+
+def replicated_on_hosts(job):
+    """Each rank is a replica, so HSDP's all_reduce has several ranks on a host."""
+    groups = [dist.group.WORLD, dist.new_subgroups(1)[0]]
+    grid = torch.arange(job.ranks).view(-1, 1)
+    yield dist.DeviceMesh.from_group(groups, job.device.type, grid, mesh_dim_names=("r", "s"))
+
+
 def layers(job, count):
     torch.manual_seed(0)
     return nn.Sequential(*(nn.Linear(160, 160) for _ in range(count))).to(job.device)
@@ -233,9 +260,8 @@ def check_programs(launch, tmp_path, monkeypatch, capfd, hosts, wire, programs):
     assert all(own == hashes[0] for own in hashes)
     log = capfd.readouterr().err
     assert "compresses the gradients in DDP's" in log
-    assert ("compresses the gradients in HSDP's" in log) == (
-        sharded in programs and len(hosts) == 4
-    )
+    has_hsdp = read_on_one_rank in programs or (sharded in programs and len(hosts) == 4)
+    assert ("compresses the gradients in HSDP's" in log) == has_hsdp
 
 
 def launcher(name):
@@ -255,7 +281,7 @@ CASES = [
     ("nccl", "ab", "fp8", EVERYTHING),
     ("nccl", "ab", "lowrank", (ddp, uneven_inputs, overlap)),
     ("nccl", "aabb", "fp8", EVERYTHING),
-    ("nccl", "aab", "int8", (ddp, sharded)),
+    ("nccl", "aab", "int8", (ddp, sharded, read_on_one_rank)),
     ("nccl", "abba", "lowrank", (ddp, uneven_inputs, overlap)),
     ("real gloo", "aab", "fp8", (ddp, sharded)),
 ]

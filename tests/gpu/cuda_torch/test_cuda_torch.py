@@ -64,7 +64,7 @@ def test_training(tmp_path, capfd, method):
     [
         ("ab", "fp8", wire.EVERYTHING),
         ("aabb", "fp8", wire.EVERYTHING),
-        ("aab", "fp8", (wire.ddp, wire.sharded)),
+        ("aab", "fp8", (wire.ddp, wire.sharded, wire.read_on_one_rank)),
         ("abba", "lowrank", (wire.ddp, wire.uneven_inputs, wire.overlap)),
     ],
 )

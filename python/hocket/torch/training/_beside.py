@@ -45,11 +45,8 @@ def _is_nccl(backend: Any) -> bool:
 
 def _host_group(like: Any, store: Any, ranks: list[int], device: torch.device) -> Any:
     """Returns a group of these global ranks, with a backend of the same class as ``like``."""
-    rank, kinds, timeout = (
-        ranks.index(dist.get_rank()),
-        dist.ProcessGroup.BackendType,
-        _timeout(like),
-    )
+    rank, timeout = ranks.index(dist.get_rank()), _timeout(like)
+    kinds = dist.ProcessGroup.BackendType
     if _is_nccl(like):
         options = dist.ProcessGroupNCCL.Options(is_high_priority_stream=True)
         options._timeout, options.global_ranks_in_group = timeout, ranks
@@ -88,7 +85,7 @@ class _Hosts:
             raise self._handle.error(status)
 
     def _reduce_parts(self, parts: Sequence[Part], _out: Tensor, _in: Tensor, options: Any) -> Any:
-        return self._sums.reduce_parts(parts, options, self._hosts, self._whole.rank())
+        return self._sums.reduce_parts(parts, options, self._hosts)
 
     def shutdown(self) -> None:
         for group in filter(None, (self._intra, self._inter, self._whole)):
@@ -138,10 +135,9 @@ def _create(group: Any, like: Any, device: torch.device) -> Any:
         hosts.setdefault(handle.lib.hold.hk_tool_host_of(handle.at, rank), []).append(rank)
     if 1 < len(hosts) < group.size():
         backend = _Hosts(backend, list(hosts.values()), like, device)
-    _closers.append(weakref.finalize(group, backend.shutdown))
-    _closers[
-        -1
-    ].atexit = False  # hocket ends its communicators itself, after the program's handlers
+    closer: Any = weakref.finalize(group, backend.shutdown)
+    closer.atexit = False  # hocket ends its communicators after the program's exit handlers
+    _closers.append(closer)
     return backend
 
 
@@ -158,6 +154,16 @@ def backend_beside(group: Any, device: torch.device) -> Any:
             return f"the backend for {device.type} is neither NCCL, Gloo nor hocket"
         _by_group.add(group, _create(group, like, device))
     return _by_group.get(group)
+
+
+def for_waits_at_any_time(backend: Any, scatters: bool) -> Any:
+    """Returns a backend whose reductions need no call of NCCL at their end.
+
+    Under FSDP2 each rank decides alone when to wait, so such calls could differ in their order.
+    """
+    if isinstance(backend, _Hosts) and not (scatters and len(set(map(len, backend._hosts))) == 1):
+        return backend._whole
+    return backend
 
 
 def close_all() -> None:

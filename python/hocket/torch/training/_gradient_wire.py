@@ -36,7 +36,7 @@ from .._errors import Invalid, Mismatch
 from ..backend._group import _backend_for, backend_of
 from ..extension._build_lock import report
 from ..optimization import _fsdp_distributed, _overlap
-from ._beside import NEEDS_NATIVE, backend_beside, close_all
+from ._beside import NEEDS_NATIVE, backend_beside, close_all, for_waits_at_any_time
 from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
 from ._last_bucket import PendingBuckets, may_defer
 from ._low_rank import CODEC, LowRank, overlapping_buckets
@@ -339,6 +339,7 @@ def _start_sharded(what: str, output: Tensor, source: Tensor, op: Any, group: An
         _say(f"factors only the gradients of DDP, so FSDP2 and HSDP get {route.codec}")
     if not source.is_cpu:
         _overlap.blocking_groups.add(group)
+    route = route._replace(backend=for_waits_at_any_time(route.backend, source is not output))
     return _reduce(what, group, route, output, source, layout, op)
 
 

@@ -4,7 +4,7 @@ back within each host.
 
 NCCL needs the same order of calls on all ranks, and callbacks run in an order that depends on
 timing. So no callback or thread issues a collective here. Starting a reduction issues the first two
-phases, and waiting for it the last. All ranks must wait in the same order.
+phases, and waiting for it the last. All ranks must wait at the same points.
 
 On an accelerator, all work is ordered on one side stream. A call of NCCL then blocks neither the
 CPU nor the stream of the backward pass.
@@ -24,7 +24,6 @@ from torch import Tensor
 
 from ..._errors import Error, PeerLeft
 from ..backend._group import Part
-from ._gradient_parts import BLOCKS
 from ._side_stream import SideStream
 
 _POLL_SECONDS, _CHECK_SECONDS = 2e-5, 0.1
@@ -96,11 +95,11 @@ class TwoLevel:
         return Reduction(functools.partial(self._finish, [tensor], work, [gather]))
 
     def reduce_parts(
-        self, parts: Sequence[Part], options: Any, hosts: Sequence[Sequence[int]], rank: int
+        self, parts: Sequence[Part], options: Any, hosts: Sequence[Sequence[int]]
     ) -> Reduction:
         """Is a backend's ``_reduce_parts``. ``inter`` is a backend, in the order of ``hosts``.
 
-        On unequal hosts, a reduce_scatter is an all_reduce of which each rank keeps its block.
+        A reduce_scatter needs equal hosts, and has no last phase.
         """
         ranks = sum(map(len, hosts))
         across: list[Part] = []
@@ -109,18 +108,19 @@ class TwoLevel:
             for part in parts:
                 if options.reduceOp == dist.ReduceOp.AVG:  # which then divides by the hosts
                     part.input.div_(ranks / len(hosts))
-                blocks = part.input.view(-1, len(part.output))
-                if len(blocks) > 1 and ranks == self._shards * len(hosts):
+                if len(part.input) > len(part.output):
+                    blocks = part.input.view(ranks, -1)
                     by_owner = torch.cat([blocks[r] for owned in zip(*hosts) for r in owned])
                     summed = by_owner.new_empty(len(by_owner) // self._shards)
                     across.append(part._replace(input=self._reduce_scatter(summed, by_owner)))
                     continue
-                if len(blocks) > 1:  # zeros keep their parameters from sharing a scale
-                    blocks = torch.cat([blocks, blocks.new_zeros(ranks, max(BLOCKS.values()))], 1)
-                shard, gather = self._sum_on_host(blocks.view(-1))
+                shard, gather = self._sum_on_host(part.output)
                 if shard is not None:
                     across.append(Part(shard, shard, part.wire))
-                steps += [gather, functools.partial(_deliver, part, blocks[rank % len(blocks)])]
+                steps.append(gather)
+                if part.targets:
+                    sources = part.output.split([len(target) for target in part.targets])
+                    steps.append(functools.partial(torch._foreach_copy_, part.targets, sources))
             work = across and self.inter._reduce_parts(
                 across, across[0].output, across[0].input, options
             )
@@ -150,14 +150,6 @@ class TwoLevel:
             if time.monotonic() > check_time:
                 self._check()
                 check_time = time.monotonic() + _CHECK_SECONDS
-
-
-def _deliver(part: Part, result: Tensor) -> None:
-    if len(part.input) > len(part.output):
-        part.output.copy_(result[: len(part.output)])
-    if part.targets:
-        sources = part.output.split([len(target) for target in part.targets])
-        torch._foreach_copy_(list(part.targets), sources)
 
 
 class Reduction:
