@@ -13,7 +13,7 @@ import hocket.torch  # noqa: E402
 from hocket.torch.backend import _gpu  # noqa: E402
 from hocket.torch.backend._group import Group  # noqa: E402
 
-IF_REPLACED = "hocket" if torch.__version__ >= (2, 13) else "gloo"
+IF_REPLACED = "hocket" if torch.__version__ >= (2, 9) else "gloo"
 
 
 def cuda_backend(group):
