@@ -16,7 +16,7 @@ from typing import Any
 import torch.distributed as dist
 
 from .. import _patches
-from ._group import Group, backend_of
+from ._group import Group, backend_of, unwrapped
 from ._lifetime import sweep_after
 from ._registry import is_own
 
@@ -42,7 +42,7 @@ def assign(group: Any, names: set[str]) -> None:
 
 
 def _is_hocket(backend: Any) -> bool:
-    return isinstance(getattr(backend, "wrapped_pg", backend), Group)
+    return isinstance(unwrapped(backend), Group)
 
 
 def _replacement(original: Callable[..., None], name: str) -> Callable[..., None]:

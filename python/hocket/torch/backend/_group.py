@@ -194,12 +194,15 @@ def backend_of(group: Any) -> Group | None:
     return backend
 
 
+def unwrapped(backend: Any) -> Any:
+    return getattr(backend, "wrapped_pg", backend)  # under TORCH_DISTRIBUTED_DEBUG=DETAIL
+
+
 def _backend_for(group: Any, device: torch.device) -> Group | None:
     try:
-        backend = group._get_backend(device)
+        backend = unwrapped(group._get_backend(device))
     except RuntimeError:  # it has none for this device
         return None
-    backend = getattr(backend, "wrapped_pg", backend)  # under TORCH_DISTRIBUTED_DEBUG=DETAIL
     return backend if isinstance(backend, Group) else None
 
 

@@ -21,7 +21,7 @@ from torch import Tensor
 from ..._weak import WeakTable
 from .._errors import Mismatch
 from ..backend import _connect
-from ..backend._group import Part
+from ..backend._group import Part, unwrapped
 from ..backend._registry import is_cuda_build
 from ..base._behavior import HOCKET
 from ..extension._build_lock import report
@@ -32,11 +32,6 @@ _POLL_SECONDS, _WARNING_SECONDS = 0.02, 5
 
 _by_group = WeakTable()
 _closers: list[Any] = []
-
-
-def _their_backend(group: Any, device: torch.device) -> Any:
-    backend = group._get_backend(device)
-    return getattr(backend, "wrapped_pg", backend)  # under TORCH_DISTRIBUTED_DEBUG=DETAIL
 
 
 def _is_nccl(backend: Any) -> bool:
@@ -147,7 +142,7 @@ def backend_beside(group: Any, device: torch.device) -> Any:
     The first call is a collective of the group.
     """
     if group not in _by_group:
-        like = _their_backend(group, device)
+        like = unwrapped(group._get_backend(device))
         if device.type == "cuda" and not is_cuda_build():
             return "hocket has no kernels for ROCm"
         if not (_is_nccl(like) or isinstance(like, dist.ProcessGroupGloo)):

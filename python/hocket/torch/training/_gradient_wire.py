@@ -41,7 +41,7 @@ from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
 from ._last_bucket import PendingBuckets, may_defer
 from ._low_rank import CODEC, LowRank, overlapping_buckets
 from ._power_sgd import MAX_RANK
-from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings
+from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings, leaves_room_for_sibling
 from ._two_level import Reduction
 from ._wire import is_small, shortens
 
@@ -83,7 +83,7 @@ def _decline(what: str, reason: str) -> None:
 def _has_siblings(group: Any) -> bool:
     if backend := backend_of(group):
         return has_siblings(backend)
-    return bool(2 * group.size() <= dist.get_world_size())
+    return leaves_room_for_sibling(group)
 
 
 def _name(wire: str) -> str:

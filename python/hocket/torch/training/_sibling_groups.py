@@ -29,10 +29,14 @@ UNLIKE = "other groups may have replicas of them, and are placed differently on 
 _is_unlike = WeakTable()  # by communicator
 
 
+def leaves_room_for_sibling(group: Any) -> bool:
+    return bool(2 * group.size() <= dist.get_world_size())
+
+
 def has_siblings(backend: Any) -> bool:
     if backend is None or not dist.is_initialized():
         return False
-    return 2 * backend.size() <= dist.get_world_size() and backend in all_backends()
+    return leaves_room_for_sibling(backend) and backend in all_backends()
 
 
 def _declared_site(handle: Any, rank: int) -> int:
