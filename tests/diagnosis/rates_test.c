@@ -121,7 +121,7 @@ static void a_rank_that_is_blocked_in_earlier_calls_is_not_late(void **state)
 static cause_finding finding_after_reply(uint64_t waited_ms, uint64_t reply_ms)
 {
     static hk_flight records[2];
-    hk_flight_comm comms[2];
+    static hk_flight_comm comms[2];
     flight_rank ranks[2];
     for (uint32_t i = 0; i < 2; i++) {
         comms[i] = (hk_flight_comm){.status = {.rank = i, .ranks = 2}, .entered = i, .awaited = i};
