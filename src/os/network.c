@@ -41,6 +41,14 @@ static const struct ifaddrs *find_interface(const struct ifaddrs *i, const uint8
     return i;
 }
 
+/* A host that routes may keep its own address on the loopback interface. */
+static bool is_routable_on_loopback(const struct ifaddrs *i, const uint8_t address[16])
+{
+    return i->ifa_flags & IFF_LOOPBACK &&
+           (is_v4(address) ? address[12] != 127
+                           : !IN6_IS_ADDR_LOOPBACK((const struct in6_addr *)address));
+}
+
 /* With ip_nonlocal_bind, any address can be bound. So an interface must have it too, if the system
  * lists them. */
 bool hki_address_is_local(const char *address)
@@ -64,6 +72,7 @@ uint32_t hki_interface_received_bytes(const uint8_t address[16])
     if (getifaddrs(&all)) return 0;
     const struct ifaddrs *named = find_interface(all, address);
     uint32_t bytes = 0;
+    if (named && is_routable_on_loopback(named, address)) named = NULL; /* another one receives */
     for (const struct ifaddrs *i = all; named && i; i = i->ifa_next)
         if (i->ifa_data && !strcmp(i->ifa_name, named->ifa_name))
             bytes = ((const struct rtnl_link_stats *)i->ifa_data)->rx_bytes;
@@ -186,13 +195,15 @@ bool hki_advertised_address(char address[64], char error[160])
 
 /* When others should try an address: 0 first. -1: it leads nobody here. Software bridges, as those
  * of Docker, and addresses that a host gives itself (RFC 3927) are often for this host alone. A
- * tunnel is slower than the network that carries it. */
+ * tunnel is slower than the network that carries it. An address on the loopback interface may be
+ * a load balancer's, which other hosts have too. */
 static int order_of(const struct ifaddrs *i, const uint8_t address[16])
 {
     const bool v4 = is_v4(address);
-    if (i->ifa_flags & IFF_LOOPBACK) return v4 ? 4 : -1;
+    const bool is_loopback = i->ifa_flags & IFF_LOOPBACK;
+    if (is_loopback && !is_routable_on_loopback(i, address)) return v4 ? 4 : -1;
     if (!v4 && IN6_IS_ADDR_LINKLOCAL((const struct in6_addr *)address)) return -1;
-    const bool own = (v4 && address[12] == 169 && address[13] == 254) ||
+    const bool own = is_loopback || (v4 && address[12] == 169 && address[13] == 254) ||
                      kind_of(i, 0) == HKI_NETWORK_OVERLAY;
     return 2 * own + !v4;
 }

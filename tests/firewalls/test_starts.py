@@ -105,6 +105,24 @@ def test_a_host_has_more_addresses_than_an_id(known_by, build, tmp_path):
     run([0, 1], work)
 
 
+@pytest.mark.parametrize("prefix", ["fd88::", "10.88.0."])
+@isolated
+def test_the_only_routable_address_is_on_loopback(prefix, build, tmp_path):
+    hosts(2)
+    hocket = load(build)
+    for host in range(2):
+        ip, own, other = f"ip -n host{host}", host + 1, 2 - host
+        shell(f"{ip} addr flush dev eth0; {ip} addr add fe80::{own}/64 dev eth0 nodad")
+        shell(f"{ip} addr add {prefix}{own} dev lo")
+        shell(f"{ip} route add {prefix}{other} via inet6 fe80::{other} dev eth0")
+
+    def work(rank):
+        with hocket.init(rank=rank, ranks=2, store=tmp_path / "id") as comm:
+            comm.barrier()
+
+    assert "WARN" not in run([0, 1], work)
+
+
 @isolated
 def test_clones_of_a_machine_are_two_hosts(build, tmp_path):
     hosts(2)

@@ -4,8 +4,8 @@
  * held in the functions that take a link.
  *
  * Peers try HOCKET_ADVERTISE_ADDR and the bootstrap network first, then IPv4 and IPv6, and last
- * tunnels and software bridges. In PyTorch, the bootstrap network is the one that reaches the
- * store.
+ * tunnels, software bridges and routable addresses on `lo`. In PyTorch, the bootstrap network is
+ * the one that reaches the store.
  * - A common physical network with a higher link speed, as the kernel reports it, takes
  *   precedence.
  * - The ranks of a host are spread over interfaces of equal speed that are in different subnets.
