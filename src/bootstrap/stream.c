@@ -9,8 +9,10 @@
 
 #define HEAD HKI_HANDSHAKE_HEAD
 
-enum { HAS_FILE = HEAD, WANTS_REFUSAL, SECURITY }; /* bytes of a prologue */
-enum { NO_FILE, DEFAULT_FILE, NAMED_FILE };        /* the root's secret, in a refusal */
+#define NO_KEY "has no usable secret file or libcrypto: see its error"
+
+enum { HAS_FILE = HEAD, WANTS_REFUSAL, SECURITY, LACKS_KEY }; /* bytes of a prologue */
+enum { NO_FILE, DEFAULT_FILE, NAMED_FILE };                   /* the root's secret, in a refusal */
 
 static bool is_open_to_all(const hki_proof *p) { return p->security == HKI_SECURITY_OFF; }
 
@@ -131,6 +133,8 @@ static bool answer(hki_stream *c, hki_pending *pending, uint16_t version, hki_pr
         c->objection = "its HOCKET_SECURITY differs";
     } else if (!has_key(p)) {
         return false;
+    } else if (pending->first[LACKS_KEY]) {
+        c->objection = "it " NO_KEY;
     } else if (!p->has_crypto) {
         uint8_t plain[HEAD];
         const bool told = c->objection;
@@ -186,8 +190,7 @@ static int explain_refusal(const hki_handshake_head *refusal, int fd, const hki_
     hki_writer w = {text, HKI_RENDEZVOUS_TEXT, 0};
     hki_tcp_ends(fd, here, root);
     if (refusal->round) {
-        hki_append(&w, "the rank at %s has no usable secret file or libcrypto: see its error",
-                   root);
+        hki_append(&w, "the rank at %s " NO_KEY, root);
         return -EPROTO;
     }
     if (refusal->rank != p->security) {
@@ -249,6 +252,16 @@ static int other_version(unsigned root, char text[HKI_RENDEZVOUS_TEXT])
     return -EPROTO;
 }
 
+/* The root learns only from message 1 that it needs a key itself. */
+static void send_without_key(int fd, const uint8_t prologue[HKI_NOISE_HELLO])
+{
+    uint8_t message[HKI_NOISE_1] = {0};
+    memcpy(message, prologue, HKI_NOISE_HELLO);
+    message[WANTS_REFUSAL] = false;
+    message[LACKS_KEY] = true;
+    hki_sock_write(fd, message, sizeof message);
+}
+
 /* Runs the dialer until it ends, or the root answers in the clear. */
 static void run_dialer(hki_stream *c, hki_dialer *d, hki_proof *p, hki_idle idle,
                        uint64_t deadline_us)
@@ -263,7 +276,8 @@ static void run_dialer(hki_stream *c, hki_dialer *d, hki_proof *p, hki_idle idle
             break;
         if (connects && p->is_deferred) {
             if ((d->error = -hki_tcp_connected(c->fd))) d->state = HKI_CONNECT_UNREACHABLE;
-            if (d->error || !has_key(p)) break;
+            if (!d->error && !has_key(p)) send_without_key(c->fd, request.hello);
+            if (d->error || p->is_deferred) break;
         }
         request.hello[HAS_FILE] = p->file != HKI_NO_SECRET;
         hki_dialer_advance(d, c->fd, &request, &c->seal);

@@ -14,7 +14,8 @@
  * Byte 33 asks for a refusal, because a proxy closes connections too. A root that does not
  * accept the key then sends a plaintext refusal header. Its rank is the root's security level.
  * Its ranks are 1 if the root uses the default secret file, and 2 for `HOCKET_SECRET_FILE`. Its
- * round is 1 if the root cannot authenticate anyone.
+ * round is 1 if the root cannot authenticate anyone. A rank that cannot authenticate sets byte 35,
+ * fills the rest of message 1 with zeros, and closes.
  *
  * With `off`, ranks that lack libcrypto join in plaintext. A root that lacks it answers message
  * 1 with PLAIN, and the rank starts over. Any other root answers a plaintext join with a

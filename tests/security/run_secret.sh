@@ -93,13 +93,17 @@ on 1 HOME="$work/home0"
 ended "no HOME" 0 0
 umount /etc/passwd
 
-# broken NAME TEXT VARIABLE...: rank 0 fails with that text once another host comes
+# broken NAME TEXT VARIABLE...: rank 0 fails with that text once another host comes, even one that
+# has the same fault
 broken() {
     at_home 0 "${@:3}"
     at_home 1
     ended "$1" 3 3
     said 0 "$2"
     said 1 "10.77.0.1 has no usable secret file or libcrypto"
+    for n in 0 1; do on $n HOME="$work/home0" "${@:3}"; done
+    ended "$1 on both hosts" 3 3
+    for n in 0 1; do said $n "$2"; done
 }
 ln -sf "$work/nowhere" "$work/home0/$place"
 broken "a dangling link" "the secret file $work/home0/$place: No such file"
@@ -125,6 +129,7 @@ said 1 "HOCKET_SECURITY differs"
 on 0 HOCKET_INIT_TIMEOUT=1
 on 1 HOCKET_LIBCRYPTO=off
 ended "no libcrypto on rank 1's host" 3 3
+said 0 "Refused: a process at 10.77.0.2: it has no usable secret file or libcrypto"
 said 1 "this host has no usable libcrypto: install OpenSSL"
 on 0 HOCKET_SECURITY=off
 on 1 HOCKET_SECURITY=off HOCKET_LIBCRYPTO=off
