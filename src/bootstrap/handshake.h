@@ -47,7 +47,8 @@ hk_status hki_handshake_admit(const hki_handshake_head *join, const hki_handshak
 /* ---- The hello: who a rank is, and how it is set */
 #define HKI_HANDSHAKE_HELLO 680
 
-#define HKI_CIPHERS_UNKNOWN 1 /* in a hello: the rank has not loaded libcrypto */
+#define HKI_CIPHERS_UNKNOWN 1  /* in a hello: the rank has not loaded libcrypto */
+#define HKI_CIPHERS_REFUSED 32 /* likewise: see hki_crypto_refuses */
 
 enum { HKI_RELAXED = 2 }; /* a value of `strict`, besides 0 and 1 */
 

@@ -298,17 +298,22 @@ static hk_status check_network(const hki_handshake *h, char text[HKI_RENDEZVOUS_
     if (security == HKI_SECURITY_OFF || (security == HKI_DEFAULT && h->job->here)) return HK_OK;
     for (uint32_t r = 0; r < h->ranks; r++)
         if (!(h->hellos[r].ciphers & 1u << HKI_CHACHA)) {
-            snprintf(text, HKI_RENDEZVOUS_TEXT, "rank %u (host %.60s) " HKI_NO_CRYPTO, r,
-                     h->hellos[r].host);
+            snprintf(text, HKI_RENDEZVOUS_TEXT, "rank %u (host %.60s) %s", r, h->hellos[r].host,
+                     hki_crypto_problem(h->hellos[r].ciphers & HKI_CIPHERS_REFUSED));
             return HK_UNSUPPORTED;
         }
     return HK_OK;
 }
 
+static uint8_t own_ciphers(void)
+{
+    return hki_crypto_refuses() ? HKI_CIPHERS_REFUSED : (uint8_t)hki_crypto_load();
+}
+
 /* Ranks that have met at a local socket load libcrypto only if they need a network. */
 static hk_status exchange_ciphers(hki_handshake *h, char text[HKI_RENDEZVOUS_TEXT])
 {
-    uint8_t mine = (uint8_t)hki_crypto_load(), *all = hki_alloc(h->ranks);
+    uint8_t mine = own_ciphers(), *all = hki_alloc(h->ranks);
     const hk_status status = all ? hki_peers_all_gather(h, &mine, all, 1, text)
                                  : hki_no_memory(text);
     for (uint32_t r = 0; !status && r < h->ranks; r++)
@@ -399,8 +404,7 @@ hk_status hki_peers_meet(hki_handshake *h, hki_rendezvous_address *address, bool
     hk_status status = open_rendezvous(h, address, host, listening, (hki_security)mine->security,
                                        text);
     if (status) return status;
-    mine->ciphers = address->port && h->ranks > 1 ? (uint16_t)hki_crypto_load()
-                                                  : HKI_CIPHERS_UNKNOWN;
+    mine->ciphers = address->port && h->ranks > 1 ? own_ciphers() : HKI_CIPHERS_UNKNOWN;
     h->hellos = hki_alloc_unset(h->ranks * sizeof *h->hellos);
     h->peers = hki_alloc(h->ranks * sizeof *h->peers);
     h->descriptors = hki_alloc(2 * h->ranks * sizeof *h->descriptors);

@@ -52,7 +52,8 @@ hk_status hki_proof_read(hki_proof *p, const hki_rendezvous_address *address, hk
 static bool has_key(hki_proof *p)
 {
     if (p->is_deferred && !p->has_crypto)
-        snprintf(p->error, sizeof p->error, "this host " HKI_NO_CRYPTO);
+        snprintf(p->error, sizeof p->error, "this host %s",
+                 hki_crypto_problem(hki_crypto_refuses()));
     if (p->is_deferred && !*p->error) make_key(p, true, p->error);
     return !p->is_deferred;
 }

@@ -48,6 +48,7 @@ static struct {
     int (*control)(hki_aead *, int what, int n, const void *value);
 } ssl;
 
+static bool is_found;
 static uint32_t usable_ciphers;
 
 /* ---- OpenSSL's global state
@@ -230,10 +231,9 @@ static void load(void)
         {&ssl.end, "EVP_CipherFinal_ex", false},
         {&ssl.control, "EVP_CIPHER_CTX_ctrl", false},
     };
+    is_found = hki_library("HOCKET_LIBCRYPTO", names, functions, HKI_COUNT(functions));
     /* Connections may last until the process ends, so the library should too. */
-    if (!hki_library("HOCKET_LIBCRYPTO", names, functions, HKI_COUNT(functions)) ||
-        !ssl.init(NO_ATEXIT, NULL))
-        return;
+    if (!is_found || !ssl.init(NO_ATEXIT, NULL)) return;
     if (ssl.at_cleanup) ssl.at_cleanup(on_cleanup);
     pthread_atfork(NULL, NULL, in_child);
     uint32_t ciphers = fast_ciphers();
@@ -251,6 +251,20 @@ uint32_t hki_crypto_load(void)
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, load);
     return usable_ciphers;
+}
+
+bool hki_crypto_refuses(void) { return !hki_crypto_load() && is_found; }
+
+/* A library context of hocket's own would evade the host's policy, so the user must choose. */
+const char *hki_crypto_problem(bool refuses)
+{
+    return refuses
+               ? "has a libcrypto that refuses X25519 or ChaCha20, as in FIPS mode: if allowed, "
+                 "use another OPENSSL_CONF or HOCKET_LIBCRYPTO, or set HOCKET_SECURITY=off on "
+                 "all ranks"
+               : "has no usable libcrypto: install OpenSSL (Debian: libssl3, RHEL: "
+                 "openssl-libs), check HOCKET_LIBCRYPTO, or set HOCKET_SECURITY=off on all "
+                 "ranks";
 }
 
 const char *hki_crypto_version(void) { return ssl.version(0); }

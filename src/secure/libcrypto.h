@@ -2,7 +2,7 @@
  *
  * The primitives of OpenSSL's libcrypto, 1.1.1 or later. It is loaded at run time, so it is needed
  * neither to build hocket nor for a job on one host. Any thread may call these functions, all but
- * the first only after it has succeeded. */
+ * the first three only after the first has succeeded. */
 #ifndef HKI_LIBCRYPTO_H
 #define HKI_LIBCRYPTO_H
 
@@ -23,13 +23,13 @@ typedef enum hki_cipher {
     HKI_CHACHA /* ChaCha20-Poly1305, which needs no AES instructions */
 } hki_cipher;
 
-#define HKI_NO_CRYPTO                                                                              \
-    "has no usable libcrypto: install OpenSSL (Debian: libssl3, RHEL: openssl-libs), check "       \
-    "HOCKET_LIBCRYPTO, or set HOCKET_SECURITY=off on all ranks"
-
 /* Returns bit 1 << cipher for each one that is fast here, or 0 if the library is missing or refuses
  * a primitive, as in FIPS mode. The first call takes milliseconds. */
 uint32_t hki_crypto_load(void);
+/* Loads the library, and returns whether it is there but refuses a primitive. */
+bool hki_crypto_refuses(void);
+/* Returns what a host without ciphers lacks, and the remedy: "has no usable libcrypto: ...". */
+const char *hki_crypto_problem(bool refuses);
 const char *hki_crypto_version(void);
 const char *hki_cipher_name(hki_cipher);
 

@@ -111,6 +111,21 @@ broken "a read-only home" "cannot create the secret file /proc/$place.*SECURITY=
 broken "no file" "HOCKET_SECRET_FILE is off, but" HOCKET_SECRET_FILE=off
 broken "no libcrypto" "this host has no usable libcrypto.*libssl3" HOCKET_LIBCRYPTO=off
 
+# ---- FIPS mode, as fips_module(7) sets it. OpenSSL 1.1.1 has no such setting
+printf '%s\n' 'openssl_conf = init' '[init]' 'alg_section = algorithms' '[algorithms]' \
+    'default_properties = fips=yes' > "$work/fips.cnf"
+if ! hocket info | grep -q '^libcrypto *OpenSSL 1'; then
+    fips=OPENSSL_CONF=$work/fips.cnf refuses="has a libcrypto that refuses .* FIPS mode.*all ranks"
+    broken "FIPS mode" "this host $refuses" "$fips"
+    on 0 HOCKET_TRANSPORT=tcp HOCKET_SECURITY=private
+    on 0 HOCKET_TRANSPORT=tcp HOCKET_SECURITY=private "$fips"
+    ended "FIPS mode on one rank of a host" 3 3
+    said 0 "rank 1 (host .*) $refuses"
+    for n in 0 1; do on $n HOCKET_SECURITY=off "$fips"; done
+    ended "off in FIPS mode" 0 0
+    env "$fips" hocket info | grep -q '^libcrypto .*FIPS' || fail "hocket info in FIPS mode"
+fi
+
 # ---- Ranks never settle for less
 for level in off secret private; do
     on 0 HOCKET_INIT_TIMEOUT=1

@@ -27,6 +27,8 @@ bool doctor_encryption_limits(const doctor_job *job)
 const char *doctor_security_remedy(const doctor_job *job)
 {
     if (strstr(job->error, "secret file or libcrypto")) return "see the output on that host";
+    if (strstr(job->error, "FIPS"))
+        return "if allowed, run the job outside FIPS mode: docs/reference/launchers.md#secret";
     if (strstr(job->error, "libcrypto"))
         return "install OpenSSL on that host, and check it with `hocket info`";
     if (strstr(job->error, "SECURITY differs") || strstr(job->error, "it has HOCKET_SECURITY=off"))

@@ -230,9 +230,11 @@ static void machine(void)
     printf(", %ld online\n", sysconf(_SC_NPROCESSORS_ONLN));
     printf("memory      %.1f GiB\n",
            (double)sysconf(_SC_PHYS_PAGES) * (double)sysconf(_SC_PAGESIZE) / (1 << 30));
-    printf("libcrypto   %s\n", hki_crypto_load()
-                                   ? hki_crypto_version()
-                                   : "not found: see docs/reference/launchers.md#secret");
+    if (hki_crypto_load())
+        printf("libcrypto   %s\n", hki_crypto_version());
+    else
+        printf("libcrypto   not %s: see docs/reference/launchers.md#secret\n",
+               hki_crypto_refuses() ? "usable, as in FIPS mode" : "found");
     printf("NVTX ranges %s\n", HOCKET_NVTX ? "built in" : "not built in: see docs/install.md");
     printf("USDT probes %s\n", HOCKET_USDT ? "built in" : "not built in: see docs/install.md");
     single_copy();

@@ -2,6 +2,8 @@
  * Words the result of the analysis. */
 #include "why/lines.h"
 
+#include "secure/libcrypto.h"
+
 #include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -479,6 +481,18 @@ static void say_network(cause *c)
     if (is_cause && c->interrupt_ns) cause_say(c->sentence, " Then the job was interrupted.");
 }
 
+static const char *missing_records_text(const flight_job *job)
+{
+    if (job->lacks_libcrypto && hki_crypto_refuses())
+        return "this command cannot ask other hosts in FIPS mode: give it the ranks' OPENSSL_CONF "
+               "and HOCKET_LIBCRYPTO";
+    if (job->lacks_libcrypto)
+        return "this command cannot ask other hosts without libcrypto: install OpenSSL, or set "
+               "HOCKET_LIBCRYPTO to the ranks' copy";
+    return job->running ? "the others have not started, do not answer, or have exited"
+                        : "the others ran on other hosts, never joined, or exited cleanly";
+}
+
 static void note_gaps(cause *c)
 {
     const flight_job *job = c->job;
@@ -493,12 +507,8 @@ static void note_gaps(cause *c)
         omitted |= r->record && r->record->header.omitted_comms;
     }
     if (records < job->size)
-        cause_say(
-            c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
-            job->lacks_libcrypto ? "this command cannot ask other hosts without libcrypto: install "
-                                   "OpenSSL, or set HOCKET_LIBCRYPTO to the ranks' copy"
-            : job->running       ? "the others have not started, do not answer, or have exited"
-                           : "the others ran on other hosts, never joined, or exited cleanly");
+        cause_say(c->partial, "there are records of only %zu of %u ranks (%s)", records, job->size,
+                  missing_records_text(job));
     if (any) {
         cause_say(c->partial, "%sthe record is truncated or damaged for ", *c->partial ? "; " : "");
         cause_say_ranks(c->partial, job, truncated, false);
