@@ -119,7 +119,10 @@ static void set_awaited(hk_request **requests, size_t n, uint64_t awaited_us)
 static void wait_for_any(hki_engine *e, any *a)
 {
     set_awaited(a->requests, a->n, HKI_AWAITED_NOW);
+    hki_blocking_wait wait = {.requests = a->requests, .n = a->n};
+    hki_blocking_wait_begin(e, &wait, UINT64_MAX);
     hki_engine_wait(e, any_done, a, UINT64_MAX);
+    hki_blocking_wait_end(e, &wait);
     set_awaited(a->requests, a->n, 0);
 }
 

@@ -67,8 +67,9 @@ static HKI_INLINED hk_status wait_for(hk_request **request, uint64_t give_up_us,
     hk_comm *comm = hki_comm_of_request(*request);
     if (give_up_us == UINT64_MAX && !(*request)->finished) await_message(comm, *request, blocking);
     if (!finished(*request)) {
-        comm->tasks.blocked_on = give_up_us == UINT64_MAX ? *request : NULL;
         hk_request *t = *request;
+        hki_blocking_wait wait = {.requests = request, .n = 1};
+        hki_blocking_wait_begin(comm->engine, &wait, give_up_us);
         const hki_completion completion = {
             &t->sleeper, HKI_YIELD_US + hki_max(t->in_bytes, t->out_bytes) / SLOW_BYTES_PER_US};
         const bool is_side = hki_task_record_await(t, true);
@@ -76,7 +77,7 @@ static HKI_INLINED hk_status wait_for(hk_request **request, uint64_t give_up_us,
         const bool is_over = hki_engine_wait_for(comm->engine, finished, t, give_up_us,
                                                  &completion);
         if (HKI_UNLIKELY(is_side)) hki_in_side_wait = false;
-        comm->tasks.blocked_on = NULL;
+        hki_blocking_wait_end(comm->engine, &wait);
         if (!is_over) return HK_WAIT_EXPIRED;
     }
     if (comm->routes.remote && !flush(comm, *request, give_up_us)) return HK_WAIT_EXPIRED;

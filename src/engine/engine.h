@@ -101,10 +101,10 @@ typedef struct hki_engine {
     hki_poller *pollers, *active;
     hki_poller *retired;            /* destroyed, but other ranks may still read their memory */
     uint32_t sleepers;              /* threads that sleep for the doorbell and sockets */
-    uint32_t wake_round, not_woken; /* calls of hki_engine_wake; sleepers that slept before the last
-                                       and have not woken since */
+    uint32_t wake_round, not_woken; /* calls of hki_engine_wake; sleepers yet to wake since then */
     uint32_t waiting_callers;       /* callers that wait, and so move everything */
     uint64_t unfinished;            /* operations of all pollers */
+    struct hki_blocking_wait *blocking_waits;
     hki_progress thread;            /* moves what is unfinished while nobody waits */
     hki_callback *called, **called_end; /* callbacks that are due */
     uint32_t calling;                   /* callbacks that run now */

@@ -334,8 +334,8 @@ void hki_failure_check(hki_failure *f, hki_tasks *tasks, uint64_t now_us)
     check_heartbeats(f, tasks, undrained, now_us);
     if (hki_is_broken(tasks)) return;
     if (!hki_has_failed(tasks)) {
-        const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us);
-        if (!look_after(f, tasks, tasks->first, missing, now_us)) return;
+        const uint32_t missing = hki_failure_missing_peer(f, tasks, now_us, &t);
+        if (!look_after(f, tasks, t, missing, now_us)) return;
         hki_failure_watch(f, tasks, now_us);
     }
     restart_backlog(f, tasks, now_us);

@@ -19,6 +19,7 @@
 #include "diag/log.h"
 #include "os/os.h"
 #include "os/thread.h"
+#include "task/p2p/p2p.h"
 
 #include <string.h>
 
@@ -33,6 +34,8 @@
 #define DEFER_ROUND_TRIPS 40
 
 typedef enum exit_kind { CLEAN, UNKNOWN, CRASH } exit_kind;
+
+_Thread_local hki_other_threads hki_wait_others;
 
 static bool same_machine(const hki_routes *routes, uint32_t rank)
 {
@@ -129,8 +132,7 @@ static bool collective_needs(const hki_tasks *tasks, uint32_t rank, bool ended, 
 static bool receives_from_any(const hki_tasks *tasks)
 {
     for (const hk_request *t = tasks->first; t; t = t->next)
-        if (t->kind == HKI_TASK_RECV && t->peer == HKI_ANY_RANK && !hki_p2p_has_buffered(t))
-            return true;
+        if (hki_failure_awaits_any(t) && !hki_p2p_has_buffered(t)) return true;
     return false;
 }
 
@@ -142,27 +144,57 @@ static bool all_peers_gone(const hki_tasks *tasks, uint64_t now_us)
     return true;
 }
 
-/* Returns whether the program waits for a receive from any source that nobody can complete. Peers
- * that have destroyed the communicator cannot, but this rank may still send to itself. */
-static bool has_no_sender(const hki_tasks *tasks, uint64_t now_us)
+uint32_t hki_failure_ended_peers(const hki_routes *routes, uint64_t now_us)
 {
-    const bool is_promised = tasks->flags & HK_NO_SELF_SENDS && tasks->teardown == HKI_IN_USE;
-    bool waits = false;
-    if (!tasks->p2p.any_source || tasks->p2p.ranks == 1 || !all_peers_gone(tasks, now_us))
-        return false;
-    for (const hk_request *t = tasks->first; t; t = t->next) {
-        const hk_request *whole = t->group ? t->group : t;
-        if (t->kind == HKI_TASK_SEND) return false;
-        if (t->kind != HKI_TASK_RECV || t->peer != HKI_ANY_RANK || hki_p2p_has_buffered(t))
-            continue;
-        waits |= is_promised ? whole->record.awaited_us == HKI_AWAITED_NOW || whole->event
-                             : whole == tasks->blocked_on;
+    uint32_t ended = 0;
+    for (uint32_t r = 0; r < routes->shape.ranks; r++) {
+        if (r == routes->shape.rank) continue;
+        ended += hki_routes_local(routes, r) ? hki_peer_gone(routes, r, now_us) != HK_OK
+                                             : (hki_peer_status(routes, r, 0) & HKI_HAS_ENDED) != 0;
     }
-    if (!waits || is_promised) return waits;
+    return ended;
+}
+
+/* Returns whether this rank cannot send to itself until a wait has ended. */
+static bool blocks_program(const hki_tasks *tasks, const hki_blocking_wait *wait)
+{
+    for (size_t i = 0; i < wait->n; i++)
+        if (wait->requests[i] && hki_task_over(wait->requests[i])) return false;
+    if (wait->others == HKI_ONLY_DAEMONS)
+        return !tasks->p2p.peers[tasks->routes->shape.rank].announced;
     /* A callback could send, also one of another communicator. */
     const hki_engine *e = tasks->engine;
-    return e->unfinished == tasks->unfinished && !e->called && !e->calling &&
-           hki_program_threads() == 1;
+    return wait->others == HKI_NO_THREADS || (e->unfinished == tasks->unfinished && !e->called &&
+                                              !e->calling && hki_program_threads() == 1);
+}
+
+static bool includes(const hki_blocking_wait *wait, const hk_request *t)
+{
+    for (size_t i = 0; wait && i < wait->n; i++)
+        if (wait->requests[i] == t) return true;
+    return false;
+}
+
+/* Returns a receive from any source that the program waits for and nobody can complete, or NULL.
+ * Peers that have destroyed the communicator cannot, but this rank may still send to itself. */
+static const hk_request *without_sender(const hki_tasks *tasks, uint64_t now_us)
+{
+    const bool is_promised = tasks->flags & HK_NO_SELF_SENDS && tasks->teardown == HKI_IN_USE;
+    if (!tasks->p2p.any_source || tasks->p2p.ranks == 1 || !all_peers_gone(tasks, now_us))
+        return NULL;
+    const hki_blocking_wait *wait = is_promised ? NULL : tasks->engine->blocking_waits;
+    while (wait && !blocks_program(tasks, wait))
+        wait = wait->next;
+    const hk_request *found = NULL;
+    for (const hk_request *t = tasks->first; t; t = t->next) {
+        const hk_request *whole = t->group ? t->group : t;
+        if (t->kind == HKI_TASK_SEND) return NULL;
+        if (found || !hki_failure_awaits_any(t) || hki_p2p_has_buffered(t)) continue;
+        if (is_promised ? whole->record.awaited_us == HKI_AWAITED_NOW || whole->event
+                        : includes(wait, whole))
+            found = t;
+    }
+    return found;
 }
 
 static void warn_unknown_exit(const hki_routes *routes, uint32_t rank, uint64_t now_us)
@@ -190,9 +222,11 @@ static bool is_needed(const hki_failure *f, const hki_tasks *tasks, uint32_t ran
     return receives_from_any(tasks) && (kind == UNKNOWN || all_peers_gone(tasks, now_us));
 }
 
-uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64_t now_us)
+uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64_t now_us,
+                                  const hk_request **task)
 {
     const hki_routes *routes = tasks->routes;
+    *task = tasks->first;
     if (now_us < f->scan_us) return UINT32_MAX;
     /* Polls the sockets. An endpoint hides its messages while the others' turn is due. */
     if (routes->remote && tasks->unfinished > tasks->p2p.open) hki_routes_alarmed(routes);
@@ -200,7 +234,7 @@ uint32_t hki_failure_missing_peer(hki_failure *f, const hki_tasks *tasks, uint64
         if (r != routes->shape.rank && is_needed(f, tasks, r, now_us) &&
             hki_peer_gone(tasks->routes, r, now_us))
             return r;
-    if (has_no_sender(tasks, now_us)) return !routes->shape.rank; /* the first other rank */
+    if ((*task = without_sender(tasks, now_us))) return !routes->shape.rank; /* the first other */
     f->scan_us = now_us + SCAN_US;
     return UINT32_MAX;
 }

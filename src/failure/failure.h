@@ -8,6 +8,7 @@
 #ifndef HKI_FAILURE_H
 #define HKI_FAILURE_H
 
+#include "failure/blocking_wait.h"
 #include "failure/text.h"
 #include "task/payload.h"
 
@@ -40,6 +41,12 @@ static inline uint32_t hki_failure_waited_for(const hk_request *t)
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
     if (hki_permuted_is_waiting(t)) return t->permuted->peer;
     return t->started ? t->run.waiting_for : UINT32_MAX;
+}
+
+/* Returns whether a task, which may be NULL, is a receive from any source that has no match. */
+static inline bool hki_failure_awaits_any(const hk_request *t)
+{
+    return t && t->kind == HKI_TASK_RECV && t->peer == HKI_ANY_RANK;
 }
 
 /* ---- detect.c */
@@ -117,8 +124,11 @@ bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, 
 /* Returns a rank of this host that has died, even if no operation needs it, or UINT32_MAX. */
 uint32_t hki_failure_dead_on_host(const hki_failure *, const hki_tasks *, uint64_t now_us);
 /* Returns a rank that is gone although a pending operation needs it, or UINT32_MAX. Sends and
- * receives that name their peer are left to the caller. */
-uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us);
+ * receives that name their peer are left to the caller. `task` gets the operation to name. */
+uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us,
+                                  const hk_request **task);
+/* Counts the peers that are known to have left or ended. It opens no connection. */
+uint32_t hki_failure_ended_peers(const hki_routes *, uint64_t now_us);
 /* A rank that ends without a crash has done its part in the collectives that it has finished, but
  * the report of its end can overtake their data. So the report says how far its author had come,
  * and a rank that is behind defers it for a limited time. Returns whether this one does. */

@@ -334,6 +334,15 @@ static bool compare_pair(hki_tasks *tasks, uint32_t culprit, const hk_request *t
     return true;
 }
 
+static void put_leavers(const hki_tasks *tasks, hki_failure_detail *c, uint64_t now_us)
+{
+    hki_rank_set left = {0};
+    for (uint32_t r = 0; r < tasks->routes->shape.ranks; r++)
+        if (r != c->reporter && hki_peer_gone(tasks->routes, r, now_us) == HK_PEER_LEFT)
+            hki_rank_set_add(&left, r);
+    hki_failure_put_set(c, HKI_SET_THEIRS, &left);
+}
+
 static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uint64_t now_us)
 {
     const hk_request *t = fault->task;
@@ -372,6 +381,7 @@ static void report(hki_failure *f, hki_tasks *tasks, const hki_fault *fault, uin
             compare_memory(tasks, fault->culprit, t, &c);
         }
     }
+    if (fault->status == HK_PEER_LEFT && hki_failure_awaits_any(t)) put_leavers(tasks, &c, now_us);
     const bool another = n.culprit != tasks->routes->shape.rank;
     if (fault->status == HK_PEER_LOST && another)
         hki_failure_describe_loss(f, tasks, n.culprit, now_us, &c);

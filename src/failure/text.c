@@ -261,6 +261,8 @@ static void left_text(const hki_failure_detail *c, uint32_t culprit, const hki_r
     job_call_text(routes, &c->mine, c->seq, call, sizeof call);
     hki_append(out, "; %s still need%s %s in %s", us, staying > 1 ? "" : "s", one ? "it" : "them",
                call);
+    if (c->mine.op == HKI_RECV && c->mine.root == HK_ANY_SOURCE)
+        hki_append(out, ". Look for a rank that skips a send, or for a receive too many");
 }
 
 static unsigned long long bytes_of(const hki_signature *call)

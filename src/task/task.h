@@ -99,7 +99,6 @@ struct hki_tasks {
     hki_fault fault;
     hki_comm_record record;
     size_t device_pool_bytes;
-    const hk_request *blocked_on; /* what a thread waits for without a limit, or NULL */
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
     hki_parallel parallel;
     hki_overtaking overtaking;

@@ -301,6 +301,29 @@ static void any_source_waits_only_while_a_send_to_self_can_come(void **state)
     expect_survivors(2, outlasts_its_peer, -1, NULL);
 }
 
+/* Rank 0 expects a message more than the others send before they leave. */
+static int waits_for_any_in_vain(int rank, int ranks, int out)
+{
+    hk_comm *comm = join(out);
+    int32_t x[3] = {rank};
+    hk_request *requests[3];
+    size_t index;
+    if (rank) return hk_send(x, 1, HK_I32, 0, comm, NULL, NULL) || hk_comm_destroy(comm);
+    for (int k = 0; k < 3; k++)
+        REQUIRE(!hk_recv(&x[k], 1, HK_I32, HK_ANY_SOURCE, comm, NULL, &requests[k]));
+    REQUIRE(!hk_wait_any(requests, 3, &index) && !hk_wait_any(requests, 3, &index));
+    REQUIRE(x[0] + x[1] == 3 && hk_wait_any(requests, 3, &index) == HK_PEER_LEFT);
+    REQUIRE(strstr(hk_last_error(comm), "ranks 1, 2 have left"));
+    REQUIRE(strstr(hk_last_error(comm), "recv #3 i32[1] from any rank"));
+    hk_comm_destroy(comm);
+    return FINE;
+}
+
+static void wait_any_fails_once_no_peer_can_send(void **state)
+{
+    expect_survivors(3, waits_for_any_in_vain, -1, NULL);
+}
+
 static int sets_other_flags(int rank, int ranks, int out)
 {
     hk_comm *comm = join(out);
@@ -456,6 +479,7 @@ int main(int argc, char **argv)
         cmocka_unit_test(a_timeout_or_mismatch_ends_one_rank),
         cmocka_unit_test(a_lost_message_keeps_its_place),
         cmocka_unit_test(any_source_waits_only_while_a_send_to_self_can_come),
+        cmocka_unit_test(wait_any_fails_once_no_peer_can_send),
         cmocka_unit_test(different_flags_are_a_mismatch),
         cmocka_unit_test(an_abort_after_a_death_ends_a_receive),
         cmocka_unit_test(it_can_still_shrink),

@@ -80,21 +80,23 @@ def test_ranks_that_end_do_not_wait_for_each_other_to_receive(tmp_path, name, ba
     assert run(3, tmp_path, leaves_messages_unread, name, backend, transport) == [2] * 3
 
 
-def serves_too_long(rank, ranks, place, backend, transport):
+def serves_too_long(rank, ranks, place, name, backend, transport):
     os.environ["HOCKET_TRANSPORT"] = transport
-    start(rank, ranks, place, "gloo", backend)
+    start(rank, ranks, place, name, backend)
     if rank:
         dist.send(torch.ones(1), 0)
         dist.destroy_process_group()
         return
     assert {dist.recv(torch.ones(1)) for _ in range(2)} == {1, 2}
-    with pytest.raises(RuntimeError, match="Connection closed by peer"):
+    suffix = "Connection closed by peer" if name == "gloo" else ""
+    with pytest.raises(RuntimeError, match=f"ranks 1, 2 have left.*{suffix}"):
         dist.recv(torch.ones(1))
 
 
 @pytest.mark.skipif(ON_GLOO, reason="Gloo waits until its timeout")
-@pytest.mark.sampled(1)
+@pytest.mark.sampled(2)
+@both_names
 @both_backends
 @transports
-def test_a_receive_from_any_source_ends_with_the_last_sender(tmp_path, backend, transport):
-    run(3, tmp_path, serves_too_long, backend, transport)
+def test_a_receive_from_any_source_ends_with_the_last_sender(tmp_path, name, backend, transport):
+    run(3, tmp_path, serves_too_long, name, backend, transport)

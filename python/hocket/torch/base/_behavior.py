@@ -14,8 +14,6 @@ docs/guides/pytorch.md has the main differences. These are the others:
 - Work.wait waits for a future's callbacks only as Gloo's replacement.
 - A pinned CPU tensor that is used in place waits for CUDA's default stream. As Gloo's replacement,
   it waits for no stream.
-- After all peers have destroyed the group, a receive from any source times out, since another
-  thread may still send. As Gloo's replacement, it raises.
 - If rank 0 is absent from monitored_barrier, the others raise after the barrier's timeout. As
   Gloo's replacement, they wait for the group's.
 
@@ -56,7 +54,7 @@ class Behavior(NamedTuple):
     new_group_waits: bool = False  # for its other ranks
 
     # Operations
-    flags: int = OWN_EVENTS | ORIGINS  # of hk_comm_set_flags
+    flags: int = OWN_EVENTS | ORIGINS | NO_SELF_SENDS  # of hk_comm_set_flags
     independent_messages: bool = False  # they wait for no other call on their tensor, nor delay one
     short_messages: bool = False  # a receive takes fewer bytes than it has room for, of any dtype
     untyped_empty_tensors: bool = False  # a rank without data need not know the others' dtype
@@ -84,7 +82,6 @@ GLOO = Behavior(
     flags=HOCKET.flags
     | SYNC_ROOTED
     | GLOO_WAITS
-    | NO_SELF_SENDS
     | PAIRWISE_TYPES
     | NO_DEFAULT_STREAM
     | INDEPENDENT_MESSAGES,
