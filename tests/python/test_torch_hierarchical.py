@@ -10,7 +10,7 @@ import threading
 from unittest import mock
 
 import pytest
-from ranks import run, say, start, stop, wait_until
+from ranks import run, say, start, stop, wait_for, wait_until
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -136,7 +136,8 @@ def check_ddp_options(state):
 def check_join(state, rank):
     """A rank that has joined calls the hook outside of a backward pass."""
     for reentrant in False, True:
-        model = hooked(state, Network(reentrant=reentrant), **SMALL_BUCKETS)
+        options = {"find_unused_parameters": not reentrant, **SMALL_BUCKETS}
+        model = hooked(state, Network(reentrant=reentrant), **options)
         with model.join():
             train_rank(model, STEPS - (rank == 1))
         _, expected = train_alone(Network(), lambda step: {0, 1, 2, 3} - {1 if step == 3 else -1})
@@ -144,35 +145,34 @@ def check_join(state, rank):
 
 
 def check_overlap_and_order(state, rank, place):
-    """Host a passes through backward up to its last bucket before host b begins."""
-    calls = []
+    """Rank 0 passes through all of backward before the others begin."""
+    calls, across = [], []
 
-    def recorded(name, owner=dist.ProcessGroup):
+    def recorded(name, owner=dist.ProcessGroup, into=calls):
         original = getattr(owner, name)
 
         def call(*arguments, **options):
-            calls.append((name, threading.get_ident()))
+            into.append((name, threading.get_ident()))
             return original(*arguments, **options)
 
         return mock.patch.object(owner, name, call)
 
-    def hook(state, bucket):
-        if calls and bucket.is_last():
-            say(place)
-        return hierarchical_hook(state, bucket)
+    def at_input(_):
+        say(f"{place}.{rank}")
+        wait_for(lambda: len(across) == len(calls), what="the sums between the hosts")
 
-    model = DDP(Network(), **SMALL_BUCKETS)
-    model.register_comm_hook(state, hook)
+    model = hooked(state, Network(), **SMALL_BUCKETS)
     train_rank(model, 2)  # DDP has rebuilt its buckets
-    loss = loss_of(model, 0, rank)
-    if rank >= 2:
-        wait_until(place)
+    (x := torch.ones(6, 5, requires_grad=True)).register_hook(at_input)
+    loss = model(x.clone()).sum()
+    if rank:
+        wait_until(f"{place}.0")
     scatter, gather = "_reduce_scatter_base", "_allgather_base"
-    with recorded(scatter), recorded("all_reduce", dist), recorded(gather):
+    inter = type(backend_of(state.inter_group))
+    with recorded(scatter), recorded("allreduce", inter, across), recorded(gather):
         loss.backward()
-    buckets = len(calls) // 3
-    expected = [scatter, "all_reduce"] * buckets + [gather] * buckets
-    assert buckets >= 3 and calls == [(name, threading.get_ident()) for name in expected], calls
+    expected = [scatter] * len(across) + [gather] * len(across)
+    assert len(across) >= 3 and calls == [(name, threading.get_ident()) for name in expected], calls
 
 
 def features(rank, ranks, place):
@@ -188,10 +188,10 @@ def test_ddp_features_and_overlap(tmp_path):
     run(RANKS, tmp_path, features)
 
 
-def bytes_sent(group):
+def bytes_sent(backend):
     """Sums hk_stats_t.links[].bytes_sent."""
     stats = (ctypes.c_uint64 * 64)(64 * 8)
-    comm = ctypes.c_void_p(backend_of(group)._handle.at)
+    comm = ctypes.c_void_p(backend._handle.at)
     assert ctypes.CDLL(str(find())).hk_stats(comm, stats) == 0
     return stats[5] + stats[10]
 
@@ -204,10 +204,11 @@ def traffic(rank, ranks, place):
     sent = []
     for hook_state, tolerance in (None, 1e-6), (state, 1e-6), (int8, 2e-3):
         model = hooked(hook_state, Network(256)) if hook_state else DDP(Network(256))
-        group = hook_state.inter_group if hook_state else dist.group.WORLD
-        before = bytes_sent(group)
+        backend = backend_of(hook_state.inter_group if hook_state else dist.group.WORLD)
+        backend = backend._duplicate() if hook_state else backend
+        before = bytes_sent(backend)
         _, parameters = train_rank(model)
-        sent.append((bytes_sent(group) - before) / STEPS / size)
+        sent.append((bytes_sent(backend) - before) / STEPS / size)
         torch.testing.assert_close(parameters, expected, rtol=0, atol=tolerance)
     stop()
     return sent

@@ -16,7 +16,7 @@ from unittest import mock
 import job
 import pytest
 import testbed
-from ranks import die
+from ranks import die, wait_for
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
@@ -326,16 +326,18 @@ def test_training_repeats_bitwise_whoever_is_late(tmp_path: Path, hosts):
 
 @pytest.mark.parametrize("finds", [False, True])
 def test_buckets_are_sent_during_the_backward_pass(tmp_path: Path, finds):
+    def await_calls(spy, count):
+        wait_for(lambda: spy.call_count == count)
+
     def body(_rank):
         layers = nn.Sequential(*(nn.Linear(512, 512, bias=False) for _ in range(8)))
-        model, counts = DDP(layers, find_unused_parameters=finds), []
+        model = DDP(layers, find_unused_parameters=finds)
+        model(torch.ones(512)).sum().backward()
         spy = {"autospec": True, "side_effect": _low_rank._Message.start_sum}
         with mock.patch.object(_low_rank._Message, "start_sum", **spy) as sums:
-            layers[0].weight.register_hook(lambda _: counts.append(sums.call_count))
-            for _ in range(3):
-                sums.reset_mock()
-                model(torch.ones(512)).sum().backward()
-        assert counts[-1] == 7 + 5  # the first and the second all_reduces
+            # Seven buckets have issued their first and their second all_reduce.
+            layers[0].weight.register_hook(lambda _: await_calls(sums, 14))
+            model(torch.ones(512)).sum().backward()
         assert model.bucket_bytes_cap == 25 << 20
 
     launch(tmp_path, body)

@@ -178,6 +178,12 @@ PATCHES = {
         (f"{_FSDP}:dist",),
         "FSDP2's own setting is made for each module, and does not cover HSDP's all_reduce.",
     ),
+    # With that, or with a HierarchicalState.
+    "ddp_join": Patch(
+        ("torch.nn.parallel.distributed:_DDPJoinHook.main_hook",),
+        "A rank that has joined waits for its buckets before its all_reduce of unused parameters, "
+        "and the other ranks after it.",
+    ),
     # With the first shrink_group.
     "shrunk_group": Patch(
         (f"{_C10D}:_create_shrunk_process_group",),

@@ -8,7 +8,7 @@ import os
 import sys
 from collections.abc import Sequence
 from datetime import timedelta
-from types import GeneratorType
+from types import GeneratorType, SimpleNamespace
 from typing import Any, NamedTuple
 
 import torch
@@ -27,6 +27,7 @@ from ._lifetime import Lifetime, sweep_after
 from ._registry import device_types
 
 Joined = tuple[Handle, str]  # a communicator, and a name of its rendezvous that no other has
+_DUPLICATE_TAG = 1  # the program's groups have 0, and may be created before it on some ranks only
 
 
 class Options:
@@ -78,6 +79,7 @@ class Group:
         self._rank, self._size = self._handle.rank, self._handle.ranks
         self._pid = os.getpid()
         self._buckets: Any = None
+        self._own_duplicate: Any = None
         self.memory = Memory(self._handle)
         self._monitored_barriers = itertools.count()
         handle, behavior = self._handle, self._behavior
@@ -98,12 +100,28 @@ class Group:
         old, watched = self._lifetime, self._buckets is not None
         self._handle.abort()
         old.close(deliver=False)
+        if self._own_duplicate is not None:
+            self._own_duplicate.abort()
+            self._own_duplicate._lifetime.close(deliver=False)
         self._members = []
         self._attach(joined)
         if old.is_released:
             self._lifetime.release()
         if watched:
             self.watch_buckets()
+
+    def _duplicate(self) -> Any:
+        """Returns a backend of the same ranks, whose calls have their own order. Sends nothing."""
+        if self._own_duplicate is None:
+            name, old = f"{self._key}:gradients", self._handle
+            handle = old.group(range(self._size), _DUPLICATE_TAG)
+            handle.name_group(name, old.job_ranks)
+            o = SimpleNamespace(store=None, timeout=self._timeout, group_id=name)
+            o.group_rank, o.group_size = self._rank, self._size
+            o.global_ranks_in_group = self._members
+            self._own_duplicate = type(self)(o, (handle, self._rendezvous_name), self._behavior)
+        self._own_duplicate._set_default_timeout(self._timeout)
+        return self._own_duplicate
 
     def name(self) -> str:
         return self._behavior.name
@@ -134,6 +152,8 @@ class Group:
         if self._handle.at:
             _uncaught.note_current()
         self._lifetime.shutdown(self._timeout.total_seconds(), sys.exc_info()[1] is not None)
+        if self._own_duplicate is not None:
+            self._own_duplicate.shutdown()
 
     def release(self) -> None:
         """Call it on a group that torch's table does not keep."""
@@ -207,7 +227,8 @@ def _backend_for(group: Any, device: torch.device) -> Group | None:
 
 
 def all_backends() -> list[Group]:
-    backends = map(backend_of, dist.distributed_c10d._world.pg_names)
+    backends = list(map(backend_of, dist.distributed_c10d._world.pg_names))
+    backends += [backend._own_duplicate for backend in backends if backend is not None]
     return [backend for backend in backends if backend is not None]
 
 

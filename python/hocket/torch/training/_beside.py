@@ -25,7 +25,7 @@ from ..backend._group import Part, unwrapped
 from ..backend._registry import is_cuda_build
 from ..base._behavior import HOCKET
 from ..extension._build_lock import report
-from ._two_level import TwoLevel
+from ._two_level import TwoLevel, is_nccl
 
 NEEDS_NATIVE = "GPU tensors need hocket's native backend: see `python -m hocket.torch build`"
 _POLL_SECONDS, _WARNING_SECONDS = 0.02, 5
@@ -34,15 +34,11 @@ _by_group = WeakTable()
 _closers: list[Any] = []
 
 
-def _is_nccl(backend: Any) -> bool:
-    return isinstance(backend, getattr(dist, "ProcessGroupNCCL", ()))
-
-
 def _host_group(like: Any, store: Any, ranks: list[int], device: torch.device) -> Any:
     """Returns a group of these global ranks, with a backend of the same class as ``like``."""
     rank, timeout = ranks.index(dist.get_rank()), _timeout(like)
     kinds = dist.ProcessGroup.BackendType
-    if _is_nccl(like):
+    if is_nccl(like):
         options = dist.ProcessGroupNCCL.Options(is_high_priority_stream=True)
         options._timeout, options.global_ranks_in_group = timeout, ranks
         options.group_name = f"hocket_host_{len(_closers)}"
@@ -145,7 +141,7 @@ def backend_beside(group: Any, device: torch.device) -> Any:
         like = unwrapped(group._get_backend(device))
         if device.type == "cuda" and not is_cuda_build():
             return "hocket has no kernels for ROCm"
-        if not (_is_nccl(like) or isinstance(like, dist.ProcessGroupGloo)):
+        if not (is_nccl(like) or isinstance(like, dist.ProcessGroupGloo)):
             return f"the backend for {device.type} is neither NCCL, Gloo nor hocket"
         _by_group.add(group, _create(group, like, device))
     return _by_group.get(group)

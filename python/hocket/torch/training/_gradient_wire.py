@@ -38,8 +38,8 @@ from ..extension._build_lock import report
 from ..optimization import _fsdp_distributed, _overlap
 from ._beside import NEEDS_NATIVE, backend_beside, close_all, for_waits_at_any_time
 from ._gradient_parts import Gradient, by_parameter, fused, int8_underflow
-from ._last_bucket import PendingBuckets, may_defer
-from ._low_rank import CODEC, LowRank, overlapping_buckets
+from ._last_bucket import PendingBuckets
+from ._low_rank import CODEC, ExactBucket, LowRank, overlapping_buckets
 from ._power_sgd import MAX_RANK
 from ._sibling_groups import UNLIKE, are_placed_differently, has_siblings, leaves_room_for_sibling
 from ._two_level import Reduction
@@ -202,31 +202,27 @@ class _Hook:
     def __init__(self, model: Any, low_rank: LowRank | None) -> None:
         self.model: Any = weakref.proxy(model)
         self.own: Callable[[Any], Any] | None = None  # the program's hook
-        self._active_ranks = 0
+        self._active: Any = None  # the number of ranks that have not joined, and its Work
         self._last_index = math.inf
         self.low_rank = low_rank
-        self._pending = PendingBuckets()
+        self._pending = (
+            PendingBuckets(_naming_the_variable()(low_rank.wait)) if low_rank else PendingBuckets()
+        )
 
-    def _divisor(self, bucket: Any, is_in_backward: bool) -> int:
-        """DDP does not tell a hook how many ranks have not joined yet."""
-        group = self.model.process_group
-        if getattr(self.model, "_divide_by_initial_world_size", True):
-            return int(group.size())
-        if bucket.index() <= self._last_index:  # a new pass, in which DDP may skip bucket 0
-            active = torch.tensor([int(is_in_backward)], device=bucket.buffer().device)
-            dist.all_reduce(active, group=group)
-            self._active_ranks = int(active)
-        self._last_index = bucket.index()
-        return self._active_ranks
-
-    def _start(self, bucket: Any, divisor: int) -> Any:
+    @_naming_the_variable()
+    def _start(self, bucket: Any) -> Any:
         group, buffer = self.model.process_group, bucket.buffer()
         shared = _has_siblings(group)
         if not (route := _route_of_buffer(_DDP, group, buffer, shared)):
-            return group.allreduce([buffer.div_(divisor)])
+            work = group.allreduce([buffer.div_(group.size())])
+            return ExactBucket(work, buffer) if self.low_rank else work
+        if self.low_rank:
+            if not all(map(is_small, bucket.parameters())):
+                _say_lossy(_DDP, self.low_rank.summary)
+            return self.low_rank.start(bucket, route.backend, group.size())
         op = dist.ReduceOp.AVG  # saves a pass over the bucket
-        if divisor != group.size() or buffer.dtype is torch.float16:  # whose sums may overflow
-            buffer.div_(divisor)
+        if buffer.dtype is torch.float16:  # whose sums may overflow
+            buffer.div_(group.size())
             op = dist.ReduceOp.SUM
         if buffer.is_cpu and (registered := getattr(route.backend, "_buckets", None)):
             registered.see(buffer)
@@ -235,25 +231,31 @@ class _Hook:
         ]
         return _reduce(_DDP, group, route, buffer, buffer, layout, op)
 
-    @_naming_the_variable()
-    def _start_low_rank(self, low_rank: LowRank, bucket: Any, divisor: int) -> Any:
-        group = self.model.process_group
-        if not (route := _route_of_buffer(_DDP, group, bucket.buffer(), _has_siblings(group))):
-            return low_rank.follow(bucket, group.allreduce([bucket.buffer().div_(divisor)]))
-        if not all(map(is_small, bucket.parameters())):
-            _say_lossy(_DDP, low_rank.summary)
-        return low_rank.start(bucket, route.backend, divisor)
-
     def run(self, bucket: Any) -> Any:
         if self.own is not None:
             return self.own(bucket)
         is_in_backward = torch._C._current_graph_task_id() >= 0  # a joined rank is not
-        divisor = self._divisor(bucket, is_in_backward)
-        if self.low_rank:
-            return self._start_low_rank(self.low_rank, bucket, divisor)
-        work = self._start(bucket, divisor)
-        if isinstance(work, Reduction) or self._pending:
-            return self._pending.add(bucket, work, may_defer(self.model))
+        if getattr(self.model, "_divide_by_initial_world_size", True):
+            return self._average(bucket, is_in_backward)
+        # DDP does not tell a hook how many ranks have not joined yet.
+        group = self.model.process_group
+        if bucket.index() <= self._last_index:  # a new pass, in which DDP may skip bucket 0
+            active = torch.full([1], int(is_in_backward), device=bucket.buffer().device)
+            self._active = active, group.allreduce([active])
+        self._last_index = bucket.index()
+        (active, work), future = self._active, self._average(bucket, is_in_backward)
+
+        def rescale(done: Any) -> Tensor:
+            work.wait()
+            return done.value().mul_(group.size() / int(active))
+
+        return future.then(rescale) if is_in_backward else future
+
+    def _average(self, bucket: Any, is_in_backward: bool) -> Any:
+        """Returns the future of the average over all ranks, joined or not."""
+        work = self._start(bucket)
+        if self.low_rank or isinstance(work, Reduction) or self._pending:
+            return self._pending.add(bucket, work)
         if is_in_backward and bucket.is_last():
             # DDP waits next, but `then` would turn an error such as PeerLost into RuntimeError.
             torch.autograd.Variable._execution_engine.queue_callback(

@@ -144,9 +144,8 @@ class HierarchicalState:
     def _average(self, buffer: Tensor) -> Any:
         self.intra_group = intra = resolve_group(self.intra_group, "HierarchicalState")
         self.inter_group = inter = resolve_group(self.inter_group, "HierarchicalState")
-        self._sums = self._sums or TwoLevel(
-            intra, inter if inter.size() > 1 else None, intra.size()
-        )
+        across: Any = backend_of(inter) if inter.size() > 1 else None
+        self._sums = self._sums or TwoLevel(intra, across and across._duplicate(), intra.size())
         return self._sums.average(buffer, intra.size() * inter.size())
 
 
@@ -159,4 +158,4 @@ def hierarchical_hook(
             f"rank {dist.get_rank()}: hierarchical_hook: sparse gradients cannot be sharded: pass "
             "sparse=False to the embedding, or use DDP without this hook"
         )
-    return state._pending.add(bucket, state._average(bucket.buffer()), defers=False)
+    return state._pending.add(bucket, state._average(bucket.buffer()))

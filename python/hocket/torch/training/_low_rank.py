@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reduces DDP's buckets by PowerSGD, overlapped with the backward pass.
 
-A bucket takes two all_reduces, and the second depends on the first. Ranks must issue them in the
-same order, so no callback or thread does. The hook issues a bucket's first one, and a later
-bucket's hook waits for it and issues the second. The last hook completes all buckets.
+A bucket takes two all_reduces, and the second depends on the first. The hook issues the first, and
+a Continuation the second. The results are written when DDP would wait for them.
 
-With a GPU, no hook waits, since the CPU must run ahead of it. The second all_reduces follow when
-the CPU has ended the backward pass, on a side stream, while the GPU is still in it.
+Beside NCCL, a host with several ranks sums in NCCL, which no other thread may call. There the
+second all_reduces follow when the CPU has ended the backward pass, while the GPU is still in it.
 
 A step with a non-finite gradient clears the residuals, because the program will skip it.
 Under tensor parallelism it clears only that parameter's. A gradient that is ten times the recent
@@ -27,17 +26,16 @@ import contextlib
 import dataclasses
 import math
 import weakref
-from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 
 import torch
 import torch.distributed as dist
 from torch import Tensor
 
-from ..backend._group import Part
+from ..backend._group import Group, Part
+from ._continuations import Continuation
 from ._gradient_parts import BLOCKS
-from ._last_bucket import after_last_bucket, may_defer, new_future
 from ._power_sgd import Matrix, choose_rank
 from ._sibling_groups import RANK_ORDER
 from ._side_stream import SideStream
@@ -46,9 +44,6 @@ from ._wire import _is_finite, is_small
 
 CODEC = "fp8"
 
-# A bucket's second all_reduce follows once 1 / _STAGES of the model has been issued after it. So
-# with any number of buckets, a backward pass waits for at most about that many round trips.
-_STAGES = 4
 _DEFAULT_BUCKETS, _MIN_BUCKET_BYTES = 8, 1 << 20
 
 
@@ -119,11 +114,14 @@ class _Message:
         options = dist.AllreduceOptions()
         self._work = parts and backend._reduce_parts(parts, self._buffer, self._buffer, options)
 
+    def wait(self) -> None:
+        if self._work:
+            self._work.wait()
+
     @contextlib.contextmanager
     def sum_on_cpu(self) -> Iterator[list[Tensor]]:
         """Waits for the sum, and yields its pieces on the CPU. Changes to them are copied back."""
-        if self._work:
-            self._work.wait()
+        self.wait()
         if self._coded.is_cpu:
             yield self._pieces
             return
@@ -138,8 +136,10 @@ class _Bucket:
     It also counts the ranks that have used each matrix. One that none has used keeps its residual.
     """
 
-    def __init__(self, parameters: list[_Parameter], has_replicas: bool) -> None:
-        self.parameters = parameters
+    def __init__(
+        self, parameters: list[_Parameter], has_replicas: bool, stream: SideStream
+    ) -> None:
+        self.parameters, self._stream = parameters, stream
         self._matrices = {i: p.matrix for i, p in enumerate(parameters) if p.matrix}
         small = {i: p.size for i, p in enumerate(parameters) if is_small(p.tensor)}
         self._thin = [i for i, p in enumerate(parameters) if not p.matrix and i not in small]
@@ -170,8 +170,21 @@ class _Bucket:
         used = torch.tensor([*self._is_used.values()], dtype=torch.float32, device="cpu")
         self._users.copy_(used, non_blocking=True)
         self._first.start_sum(backend)
+        self._continuation = None
+        if isinstance(backend, Group):
+            duplicate = backend._duplicate()
+            self._continuation = Continuation(duplicate, self._first.wait, self._issue_second)
 
-    def issue_second(self) -> None:
+    def end_backward(self) -> None:
+        if not self._continuation:
+            self._issue_second(self._backend)
+
+    def _issue_second(self, backend: Any) -> None:
+        with self._stream.enter(self.device, after_current=False) as self._used_stream:
+            self._write_second()
+            self._second.start_sum(backend)
+
+    def _write_second(self) -> None:
         with self._first.sum_on_cpu() as pieces:
             users, factors = self._users.tolist(), iter(pieces[len(self._thin) :])
             self._used, sizes = {}, []
@@ -184,9 +197,12 @@ class _Bucket:
             if not self._is_used[i]:  # DDP may have filled in the gradient of earlier steps
                 matrix.add(self._gradients[i], self._divisor)
             matrix.write_second(piece)
-        self._second.start_sum(self._backend)
 
     def write_results(self) -> None:
+        if self._continuation:
+            self._continuation.result()
+        if self._used_stream is not None:
+            torch.accelerator.current_stream(self.device).wait_stream(self._used_stream)
         with self._second.sum_on_cpu() as pieces:
             for matrix, piece in zip(self._used.values(), pieces):
                 matrix.read_second(piece)
@@ -208,7 +224,9 @@ class _Bucket:
         return not overflowed
 
 
-class _ExactBucket(NamedTuple):
+class ExactBucket(NamedTuple):
+    """A bucket that stays uncompressed, but may overflow too."""
+
     work: Any
     buffer: Tensor
 
@@ -224,15 +242,11 @@ class LowRank:
 
     def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
         self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
-        self._stage_size = sum(parameter.numel() for parameter in parameters) // _STAGES
-        self._is_on_gpu, self._stream = not parameters[0].is_cpu, SideStream()
+        self._stream = SideStream()
         count = sum(bool(choose_rank(parameter, rank)) for parameter in parameters)
         self.summary = f"low-rank factors for {count} of {len(parameters)} parameters, in {CODEC}"
         self._parameters: dict[Tensor, _Parameter] = {}
         self._buckets: dict[int, _Bucket] = {}
-        self._issued = 0  # elements
-        self._before_second: deque[tuple[_Bucket, float]] = deque()  # with `_issued` at their turn
-        self._pending: list[tuple[_Bucket | _ExactBucket, Tensor, Any]] = []  # buffer, future
         self._overflow_task: int | None = None
 
     def _bucket(self, index: int, tensors: list[Tensor]) -> _Bucket:
@@ -242,42 +256,23 @@ class LowRank:
                 self._parameters[tensor] = _Parameter(tensor, self._rank, may_be_unused)
         parameters = [self._parameters[tensor] for tensor in tensors]
         if index not in self._buckets or self._buckets[index].parameters != parameters:
-            self._buckets[index] = _Bucket(parameters, self._has_replicas)
+            self._buckets[index] = _Bucket(parameters, self._has_replicas, self._stream)
         return self._buckets[index]
 
-    def start(self, bucket: Any, backend: Any, divisor: int) -> Any:
-        """Returns the future of the sum over ``divisor``."""
+    def start(self, bucket: Any, backend: Any, divisor: int) -> _Bucket:
+        """Starts the sum over ``divisor``, and returns what to pass to ``wait``."""
         own = self._bucket(bucket.index(), bucket.parameters())
         own.issue_first(backend, bucket.buffer(), divisor)
-        self._issued += len(bucket.buffer())
-        turn = math.inf if self._is_on_gpu else self._issued + self._stage_size
-        self._before_second.append((own, turn))
-        self._issue_second(self._issued)
-        return self._future(bucket, own)
+        return own
 
-    def follow(self, bucket: Any, work: Any) -> Any:
-        """Returns the future of a bucket that stays uncompressed, but may overflow too."""
-        return self._future(bucket, _ExactBucket(work, bucket.buffer()))
-
-    def _future(self, bucket: Any, own: _Bucket | _ExactBucket) -> Any:
-        self._pending.append((own, bucket.buffer(), future := new_future(bucket.buffer())))
-        after_last_bucket(bucket, self._finish, self._is_on_gpu and may_defer(self._model))
-        return future
-
-    def _issue_second(self, issued: float) -> None:
-        while self._before_second and self._before_second[0][1] <= issued:
-            bucket = self._before_second.popleft()[0]
-            with self._stream.enter(bucket.device, after_current=False) as stream:
-                bucket.issue_second()
-            if stream is not None:
-                torch.accelerator.current_stream(bucket.device).wait_stream(stream)
-
-    def _finish(self) -> None:
-        pending, self._pending = self._pending, []
-        self._issue_second(math.inf)
-        for bucket, _, _ in pending:
+    def wait(self, buckets: Sequence[_Bucket | ExactBucket]) -> None:
+        """Writes the results of a backward pass."""
+        for bucket in buckets:
+            if isinstance(bucket, _Bucket):
+                bucket.end_backward()
+        for bucket in buckets:
             bucket.write_results()
-        are_finite = [bucket.end_step() for bucket, _, _ in pending]
+        are_finite = [bucket.end_step() for bucket in buckets]
         task = torch._C._current_graph_task_id()  # a static graph's first pass gets here repeatedly
         overflows = not all(are_finite) or task == self._overflow_task
         self._overflow_task = task if overflows and task >= 0 else None
@@ -285,5 +280,3 @@ class LowRank:
         if overflows and not self._has_replicas:
             for parameter in self._parameters.values():
                 parameter.clear_residual()
-        for _, buffer, future in pending:
-            future.set_result(buffer)
