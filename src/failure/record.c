@@ -112,6 +112,8 @@ void hki_failure_record(const hki_failure *f, hki_tasks *tasks)
         out.callers = set_size(&detail, HKI_SET_MINE);
         out.their_callers = set_size(&detail, HKI_SET_THEIRS);
     }
+    if (detail.mine.op == HKI_RECV && detail.mine.root == HK_ANY_SOURCE && !out.their_seq)
+        out.their_callers = hki_failure_ended_peers(tasks->routes, hki_now_us());
     out.culprit = hki_flight_peer_of(tasks->routes, report->culprit, state);
     out.reporter = hki_flight_peer_of(tasks->routes, detail.reporter, HK_FLIGHT_RUNNING);
     out.seq = detail.seq;

@@ -142,7 +142,8 @@ void hki_failure_record_wait(const hki_failure *f, hki_tasks *tasks, uint64_t no
         awaited |= entry->awaited != 0; /* until Ctrl-C */
     entry->peer = hki_flight_peer_of(routes, cause,
                                      hki_flight_state_of((hki_presence)detail.late.presence));
-    entry->peer_entered = detail.late.entered;
+    entry->peer_entered = hki_failure_awaits_any(t) ? hki_failure_ended_peers(routes, now_us)
+                                                    : detail.late.entered;
     entry->awaited = awaited;
     hki_callers_describe(&tasks->engine->recorder, entry, t->record.waiter, t->record.number);
     if (awaited && t->kind != HKI_TASK_COLLECTIVE)

@@ -94,7 +94,8 @@ static void explain(cause *c)
 static void prefer_exception(cause *c)
 {
     const bool mismatch = !c->interrupt_ns && c->failure && c->failure->status == HK_MISMATCH;
-    const bool deadlock = c->finding == FOUND_CYCLE || c->finding == FOUND_SKIPPED;
+    const bool deadlock = c->finding == FOUND_CYCLE || c->finding == FOUND_SKIPPED ||
+                          c->finding == FOUND_NO_SENDER;
     for (size_t i = 0; i < c->job->n; i++) {
         const flight_rank *r = &c->job->ranks[i];
         if (!(mismatch || (deadlock && c->is_culprit[i])) || !flight_rank_unwinds(r)) continue;
@@ -183,7 +184,9 @@ static void add_earlier_hang(cause *c)
     if (!cause_from_history(&hang, false) && c->kind == CAUSE_DIED)
         cause_from_waits(&hang, CAUSE_HANG_NS, false);
     if (hang.finding == FOUND_LATE) require_evidence(&hang);
-    if (hang.finding == FOUND_LATE ? !cause_is_exit_delay(&hang) : hang.finding == FOUND_CYCLE)
+    const bool is_deadlock = hang.finding == FOUND_CYCLE ||
+                             (hang.finding == FOUND_NO_SENDER && c->finding != FOUND_NO_SENDER);
+    if (hang.finding == FOUND_LATE ? !cause_is_exit_delay(&hang) : is_deadlock)
         cause_add_earlier(c, &hang);
     cause_free(&hang);
 }
@@ -205,6 +208,7 @@ void cause_find(cause *c, flight_job *job)
         return cause_describe(c);
     }
     cause_add_missing_ranks(job);
+    cause_add_ended_ranks(job);
     apply_views(job);
     *c = new_cause(job);
     explain(c);

@@ -87,6 +87,7 @@ typedef enum cause_finding {
     FOUND_EXIT,
     FOUND_EXIT_PENDING,
     FOUND_LEFT,
+    FOUND_NO_SENDER,
     FOUND_EXTRA,
     FOUND_EXTRA_OR_MISSING,
     FOUND_CYCLE,
@@ -109,6 +110,7 @@ typedef struct cause {
     const hk_flight_call *expected; /* by the earlier calls of ranks[0]; may be NULL */
     const hk_flight_site *instead;  /* of the call in its place; may be NULL */
     const flight_rank *first;       /* to end, or a second one to name; may be NULL */
+    const hk_flight_comm *comm;     /* of `first`, whose receive has no sender */
     uint64_t ns;
     int number;
     const char *text;
@@ -172,6 +174,21 @@ void cause_say_hold(cause *);
 /* ---- cause_network.c */
 /* Sets `network`, and replaces a finding that it explains. */
 void cause_from_network(cause *);
+
+/* ---- cause_senders.c */
+bool cause_is_any_source(const hk_flight_signature *);
+/* Returns how many peers of a receive from any source are known to have ended. */
+uint64_t cause_ended_peers(const hk_flight_comm *wait);
+/* Returns whether the rank's own record says that it has left the communicator without a fault. */
+bool cause_has_left(const flight_rank *, uint32_t comm);
+/* Adds the ranks that such a receive has outlasted. A clean end leaves no record. */
+void cause_add_ended_ranks(flight_job *);
+/* Blames the peers that have left or skipped a reply, or else the whole communicator. */
+void cause_blame_senders(cause *, const flight_rank *waiter, const hk_flight_comm *);
+/* Explains the first failure if it is such a receive, and all peers had ended. */
+bool cause_from_no_sender(cause *);
+/* Adds the evidence against each culprit to the advice. */
+void cause_say_senders(cause *);
 
 /* ---- cause_startup.c */
 /* Adds the ranks that a start-up waits for, and that have no record. */

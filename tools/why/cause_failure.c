@@ -148,7 +148,7 @@ static void explain_loss(cause *c)
     if (f->culprit.state == HK_FLIGHT_DEAD) c->finding = FOUND_DEATH;
     if (f->culprit.state == HK_FLIGHT_STOPPED) c->finding = FOUND_STOPPED;
     if (f->culprit.state == HK_FLIGHT_UNREACHABLE) c->finding = FOUND_UNREACHABLE;
-    if (f->culprit.state == HK_FLIGHT_EXITED) explain_early_end(c);
+    if (f->culprit.state == HK_FLIGHT_EXITED && !cause_from_no_sender(c)) explain_early_end(c);
 }
 
 /* Returns whether the failure may be only the end of a hang: a watchdog's abort, or a scheduler

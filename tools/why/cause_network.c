@@ -93,6 +93,7 @@ static bool explains_finding(const cause *c)
         return is_blocked || !is_idle;
     case FOUND_STOPPED:
     case FOUND_CYCLE:
+    case FOUND_NO_SENDER:
         return !is_stopped && (is_blocked || waited_ns < LOSSY_WAIT_NS);
     default: /* a job that hangs is ended sooner or later */
         return is_blocked && !(c->failure && c->failure->status == HK_MISMATCH);

@@ -120,6 +120,10 @@ static const struct {
         {CAUSE_MISSING_CALL,
          "$who [is|are] missing a call: [it|they] $text while rank $rank0 was still in $call0.",
          NULL},
+    [FOUND_NO_SENDER] = {CAUSE_MISSING_CALL,
+                         "$who may be missing a call: rank $rank0 <waits|waited> in $call0, and "
+                         "each other rank <waits too or has|waited too or had> left.",
+                         "Look for a task that gets no reply, or for a receive too many."},
     [FOUND_EXTRA] = {CAUSE_DIFFERENT_CALL,
                      "$who made a different call: $call0, when all other ranks had finished.",
                      NULL},
@@ -421,6 +425,7 @@ static void advise(cause *c, const flight_rank *r)
     }
     if (c->finding == FOUND_CYCLE && c->instead && *c->instead->line)
         cause_say(c->advice, "It did so at %s. ", c->instead->line);
+    if (c->finding == FOUND_NO_SENDER) cause_say_senders(c);
     if (c->finding == FOUND_TERMINATED) say_last_to_call(c);
     double lead;
     const flight_rank *slowest = flight_job_straggler(c->job, &lead);

@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0
  *
  * Explains a hang by the wait-for graph of a job, across its communicators. It follows the edges
- * from every rank that has waited long. The cause is a rank at which they end, or else a cycle.
+ * from every rank that has waited long. The cause is a rank at which they end, or else a cycle, or
+ * else a receive from any source whose peers all wait or have left.
  *
  * An edge leads to the thread that would make the missing call. The search starts from the workers,
  * and only then from other threads, which may just be listening for commands.
@@ -43,7 +44,7 @@ typedef struct wait_graph {
 
 static bool receives_from_any(const hk_flight_comm *wait)
 {
-    return !hki_op_is_collective(wait->call.signature.op) && wait->call.signature.peer < 0;
+    return cause_is_any_source(&wait->call.signature);
 }
 
 /* Returns whether one is a send and the other a receive. */
@@ -109,6 +110,7 @@ static wait_edge edge_to(const flight_job *job, const flight_rank *from, const h
     }
     if (!hki_op_is_collective(op)) {
         if (!named && (!theirs || from == to || !receives_from_any(wait))) return EDGE_NONE;
+        if (cause_ended_peers(wait) && cause_has_left(to, flight_comm_id(wait))) return EDGE_NONE;
         return has_matching_call(to, wait) ? EDGE_TRANSFER : EDGE_ABSENT;
     }
     if (from == to || (!named && !theirs)) return EDGE_NONE;
@@ -332,7 +334,9 @@ static size_t find_cycle(wait_graph *g, size_t i)
     node->mark = ON_PATH;
     for (uint32_t k = 0; k < r->record->ncomms; k++) {
         node->next_in = &r->record->comms[k];
-        if (!blocks(g, r, node->next_in) || !is_followed(g, i, node->next_in)) continue;
+        if (!blocks(g, r, node->next_in) || !is_followed(g, i, node->next_in) ||
+            receives_from_any(node->next_in))
+            continue;
         for (node->next = 0; node->next < g->n; node->next++) {
             if (graph_edge(g, i, node->next_in, node->next) != EDGE_ABSENT) continue;
             const size_t found = find_cycle(g, node->next);
@@ -416,6 +420,61 @@ static void explain_cycle(const wait_graph *g, size_t on_cycle)
     }
 }
 
+/* Returns a wait of rank i for a call that has not been made, or NULL. */
+static const hk_flight_comm *vain_wait(const wait_graph *g, size_t i)
+{
+    const flight_rank *r = &g->ranks[i];
+    for (uint32_t k = 0; r->record && k < r->record->ncomms; k++) {
+        const hk_flight_comm *wait = &r->record->comms[k];
+        for (size_t to = 0; blocks(g, r, wait) && to < g->n; to++)
+            if (graph_edge(g, i, wait, to) == EDGE_ABSENT) return wait;
+    }
+    return NULL;
+}
+
+static bool has_no_sender(const wait_graph *g, size_t i, const hk_flight_comm *wait)
+{
+    if (!receives_from_any(wait) || !blocks(g, &g->ranks[i], wait) || !is_followed(g, i, wait) ||
+        (wait->side && !is_reached(&g->nodes[i], wait)))
+        return false;
+    uint64_t peers = cause_ended_peers(wait);
+    for (size_t k = 0; k < g->n; k++) {
+        const wait_edge edge = graph_edge(g, i, wait, k);
+        if (edge == EDGE_TRANSFER || (edge && !vain_wait(g, k))) return false;
+        peers += edge != EDGE_NONE;
+    }
+    return peers + 1 >= wait->status.ranks;
+}
+
+/* If the workers of a farm receive from any source too, its master has made the most calls. */
+static void explain_any_source(const wait_graph *g)
+{
+    const hk_flight_comm *found = NULL;
+    size_t at = 0;
+    for (size_t i = 0; i < g->n; i++)
+        for (uint32_t k = 0; g->ranks[i].record && k < g->ranks[i].record->ncomms; k++) {
+            const hk_flight_comm *wait = &g->ranks[i].record->comms[k];
+            if ((found && wait->calls <= found->calls) || !has_no_sender(g, i, wait)) continue;
+            found = wait;
+            at = i;
+        }
+    if (!found) return;
+    for (size_t i = 0; i < g->n; i++) {
+        const hk_flight_comm *its = flight_rank_comm(&g->ranks[i], flight_comm_id(found));
+        if (i == at || !its || !blocks(g, &g->ranks[i], its) ||
+            !are_opposite(&its->call.signature, &found->call.signature) ||
+            (uint32_t)its->call.signature.peer != found->status.rank)
+            continue;
+        g->nodes[at].next = i; /* a send with another tag */
+        g->nodes[at].next_in = found;
+        g->nodes[i].next = at;
+        g->nodes[i].next_in = its;
+        return explain_cycle(g, at);
+    }
+    g->cause->calls[0] = found->call;
+    cause_blame_senders(g->cause, &g->ranks[at], found);
+}
+
 static bool search(cause *c, uint64_t least_ns, bool timed_out, bool from_side_waits)
 {
     wait_graph g = {c, c->job->ranks, c->job->n, least_ns, timed_out, from_side_waits, NULL};
@@ -428,6 +487,7 @@ static bool search(cause *c, uint64_t least_ns, bool timed_out, bool from_side_w
         const size_t on_cycle = find_cycle(&g, i);
         if (on_cycle < g.n) explain_cycle(&g, on_cycle);
     }
+    if (!c->finding) explain_any_source(&g);
     free(g.nodes);
     return c->finding;
 }

@@ -108,7 +108,7 @@ typedef struct hk_flight_comm {
     hk_flight_call call;   /* the one that holds up the program, or else the oldest */
     hk_flight_peer peer;   /* at the end of the wait chain within this communicator */
     uint64_t entered;      /* collectives */
-    uint64_t peer_entered; /* UINT64_MAX: not known */
+    uint64_t peer_entered; /* UINT64_MAX: not known. From any source: the peers that have ended */
     uint64_t checked_ns;   /* when the wait was last confirmed */
     uint32_t awaited;      /* the program waits for `call` */
     uint32_t failed;
@@ -129,7 +129,7 @@ typedef struct hk_flight_failure {
     hk_flight_peer culprit, reporter;
     uint64_t seq, their_seq;
     hk_flight_signature call, theirs; /* the reporter's; the culprit's if their_seq is set */
-    uint32_t callers, their_callers;  /* how many ranks made each */
+    uint32_t callers, their_callers;  /* how many ranks made each; see also peer_entered */
     uint16_t interrupted;             /* as in the header, at that time */
     uint16_t exiting;                 /* the writer's process had begun to exit */
     char reason[116];                 /* "was killed by signal 9"; may be empty */
