@@ -103,7 +103,7 @@ static void compare_cases(gpu_rank *r)
 static void run_cases(gpu_job job)
 {
     job.run = compare_cases;
-    job.pool_bytes = POOL;
+    job.pool_bytes = job.ranks < 5 ? POOL : 2 * POOL; /* the least that onebit accepts */
     job.arena_bytes = ARENA;
     job.processes = job.hosts;
     job.transport = job.hosts ? "auto" : test_network();
