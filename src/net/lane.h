@@ -132,6 +132,9 @@ typedef struct hki_port_ops {
     hki_go (*connect)(hki_port *, uint32_t peer);
     /* Reads and writes this endpoint's sockets. Returns whether anything moved. Optional. */
     bool (*progress)(hki_port *);
+    /* Takes back an `expect` with this fingerprint. Returns false if its message has begun to be
+     * stored, or still may be. Optional, and only for point-to-point. */
+    bool (*unexpect)(hki_port *, uint32_t peer, uint64_t fingerprint);
 } hki_port_ops;
 
 struct hki_port {

@@ -120,6 +120,12 @@ static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, siz
     if (p->ops->expect) p->ops->expect(p, peer, place, bytes, ahead, fingerprint);
 }
 
+static bool unexpect(hki_port *port, uint32_t peer, uint64_t fingerprint)
+{
+    hki_port *p = via((mux_port *)port, peer);
+    return p->ops->unexpect && p->ops->unexpect(p, peer, fingerprint);
+}
+
 static void release(hki_port *port, uint32_t peer)
 {
     hki_port *p = via((mux_port *)port, peer);
@@ -153,6 +159,7 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .lendable = lendable,
                                  .peek = peek,
                                  .expect = expect,
+                                 .unexpect = unexpect,
                                  .release = release,
                                  .unread = unread,
                                  .close = close_port,

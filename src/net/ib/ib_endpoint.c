@@ -102,6 +102,12 @@ static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, siz
                                                 .rkey = mr->rkey});
 }
 
+static bool unexpect(hki_port *port, uint32_t peer, uint64_t fingerprint)
+{
+    const hki_ib_connection *k = connection_of(port, peer);
+    return !k || !k->fifo.receive_window.bytes || k->fifo.receive_window.fingerprint != fingerprint;
+}
+
 static hki_go peek(hki_port *port, uint32_t peer, hki_msg *out)
 {
     hki_ib_connection *k = connection_of(port, peer);
@@ -133,6 +139,7 @@ hki_port *hki_ib_endpoint_open(void *comm, uint32_t channel)
                                      .lendable = lendable,
                                      .peek = peek,
                                      .expect = expect,
+                                     .unexpect = unexpect,
                                      .release = release,
                                      .unread = unread,
                                      .close = close_endpoint};

@@ -163,6 +163,13 @@ static void close_port(hki_port *port)
     hki_free(p);
 }
 
+static bool unexpect(hki_port *port, uint32_t peer, uint64_t fingerprint)
+{
+    expected *e = &((shm_port *)port)->expected[peer];
+    if (e->fingerprint == fingerprint) *e = (expected){0};
+    return true;
+}
+
 static const hki_port_ops ops = {.reserve = reserve,
                                  .send = hki_shm_send_small,
                                  .commit = commit,
@@ -171,6 +178,7 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .peek = peek,
                                  .glance = hki_shm_glance,
                                  .expect = hki_shm_expect,
+                                 .unexpect = unexpect,
                                  .release = hki_shm_release,
                                  .unread = unread,
                                  .close = close_port,

@@ -324,6 +324,16 @@ static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, siz
     *e = (hki_expected){place, bytes, fingerprint, p->taken[peer] + 1, false};
 }
 
+static bool unexpect(hki_port *port, uint32_t peer, uint64_t fingerprint)
+{
+    hki_tcp_port_t *p = (hki_tcp_port_t *)port;
+    hki_expected *e = &p->comm->expected[p->fifos + peer];
+    if (e->fingerprint != fingerprint) return true;
+    if (e->taken || assembly_of(p, peer)->bytes) return false;
+    e->place = NULL;
+    return true;
+}
+
 static void release(hki_port *port, uint32_t peer)
 {
     hki_tcp_port_t *p = (hki_tcp_port_t *)port;
@@ -413,10 +423,9 @@ static bool progress(hki_port *port)
 
 static void close_port(hki_port *port) { hki_free(port); }
 
-static const hki_port_ops ops = {reserve,    NULL, commit, settled, lendable,
-                                 peek,       NULL, expect, release, unread,
-                                 close_port, hold, drop,   NULL,    transmitted,
-                                 connect_peer, progress};
+static const hki_port_ops ops = {reserve, NULL,   commit,      settled,      lendable,   peek,
+                                 NULL,    expect, release,     unread,       close_port, hold,
+                                 drop,    NULL,   transmitted, connect_peer, progress,   unexpect};
 
 hki_port *hki_tcp_port(void *context, uint32_t channel)
 {

@@ -232,7 +232,8 @@ static inline hki_unexpected *hki_unexpected_of(hki_tree_node *node)
 /* Returns whether it can be received without its sender. */
 static inline bool hki_unexpected_is_complete(const hki_unexpected *u)
 {
-    return u->record.kind == HKI_RECORD_BUFFERED && u->filled == u->record.bytes;
+    return (u->record.kind == HKI_RECORD_BUFFERED || u->record.kind == HKI_RECORD_GRANTED) &&
+           u->filled == u->record.bytes;
 }
 
 #endif

@@ -93,7 +93,7 @@ bool hki_p2p_try_send(hki_tasks *tasks, const hki_signature *call, const void *i
 /* Returns whether the peer's oldest message is still in its FIFO, and starts with a record. */
 static inline bool is_next_in_fifo(const hki_p2p *p2p, const hki_p2p_peer *peer)
 {
-    return peer && peer->arrived && !peer->parsed && !p2p->waiting;
+    return peer && peer->arrived && !peer->parsed && !p2p->waiting && !peer->cancelled;
 }
 
 /* Receives the peer's oldest message if it is a whole eager one with the call's envelope. */

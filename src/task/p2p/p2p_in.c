@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Validates and dispatches incoming point-to-point messages. */
+#include "task/p2p/p2p_cancel.h"
 #include "task/p2p/p2p_posted.h"
 
 #define EXPECT_BYTES 4096 /* from which a transport may store a piece in place */
@@ -22,6 +23,9 @@ static hk_status on_announcement(hki_tasks *tasks, hki_p2p_peer *peer, const hki
     hk_request *r = hki_tree_find(p2p->waiting, hki_tag_key(a->tag, peer->rank))
                         ? NULL
                         : hki_p2p_receiver(p2p, peer->rank, a->tag);
+    if (HKI_UNLIKELY(peer->cancelled != NULL) && !(r && r->transfer.is_paired) &&
+        hki_p2p_use_grant(tasks, peer, a, payload, n))
+        return HK_OK;
     if (r)
         hki_p2p_match(r, peer, a, hki_next_ordinal(peer->arrived), payload, n);
     else if (a->kind != HKI_RECORD_ANNOUNCE &&
@@ -90,11 +94,15 @@ static hk_request *receive_of(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ord
 static hk_status on_piece(hki_tasks *tasks, hki_p2p_peer *peer, uint32_t ordinal, const hki_msg *m)
 {
     hki_unexpected *u = peer->filling;
+    if (HKI_UNLIKELY(peer->cancelled != NULL) && !(u && u->ordinal == ordinal))
+        u = hki_p2p_granted_message(tasks, peer, ordinal);
     if (u && u->ordinal == ordinal) {
         if (m->placed || !m->bytes || m->bytes > u->record.bytes - u->filled) return HK_CORRUPT;
         hki_copy(u->payload + u->filled, m->data, m->bytes);
         u->filled += m->bytes;
-        if (u->filled == u->record.bytes) peer->filling = NULL;
+        if (u->filled < u->record.bytes) return HK_OK;
+        if (u == peer->filling) peer->filling = NULL;
+        hki_p2p_forget_grant(peer, u);
         return HK_OK;
     }
     hk_request *r = receive_of(tasks, peer, ordinal);

@@ -1,5 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Matches announcements with receives, by source and tag and in order. */
+#include "task/p2p/p2p_cancel.h"
 #include "task/p2p/p2p_posted.h"
 
 /* No receive of this rank takes that message as it is. */
@@ -64,7 +65,7 @@ void hki_p2p_match(hk_request *r, hki_p2p_peer *peer, const hki_record *a, uint3
     tasks->engine->progress++;
     const bool buffered = a->kind == HKI_RECORD_BUFFERED;
     if (buffered) peer->credit_due += hki_p2p_cost(a->bytes);
-    if (!buffered && (!was_granted || is_short)) {
+    if (!buffered && a->kind != HKI_RECORD_GRANTED && (!was_granted || is_short)) {
         r->p2p = HKI_P2P_MATCHED;
         return hki_queue_push(&peer->grants, r);
     }
@@ -102,7 +103,10 @@ void hki_p2p_match_waiting(hki_tasks *tasks, int32_t tag)
         hki_p2p_peer *peer = &p2p->peers[u->from];
         hki_tree_remove(&p2p->waiting, &u->node);
         if (peer->filling == u) peer->filling = NULL;
-        if (u->record.kind != HKI_RECORD_ANNOUNCE) peer->stored -= hki_p2p_cost(u->record.bytes);
+        if (u->record.kind == HKI_RECORD_GRANTED)
+            hki_p2p_forget_grant(peer, u);
+        else if (u->record.kind != HKI_RECORD_ANNOUNCE)
+            peer->stored -= hki_p2p_cost(u->record.bytes);
         hki_p2p_match(hki_p2p_receiver(p2p, u->from, tag), peer, &u->record, u->ordinal, u->payload,
                       u->filled);
         hki_p2p_recycle(p2p, u);

@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Sends point-to-point messages: chooses each send's protocol, and piggybacks grants and credits on
  * announcements. */
+#include "task/p2p/p2p_cancel.h"
 #include "task/p2p/p2p_posted.h"
 
 /* A send that waits for its match is eager up to this size, or this many of the transport's
@@ -24,6 +25,7 @@ static bool can_advance(const hki_tasks *tasks, const hki_p2p_peer *peer)
 {
     const hk_request *r = peer->candidate;
     if (!r || peer->advanced) return false;
+    if (HKI_UNLIKELY(peer->cancelled != NULL) && hki_p2p_unused_grant(peer, r->tag)) return false;
     if (hki_p2p_is_distant(tasks, peer)) return hki_p2p_may_report(&tasks->p2p, peer, r);
     return hki_p2p_receiver(&tasks->p2p, peer->rank, r->tag) == r;
 }
@@ -222,13 +224,6 @@ static bool put_payload(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
 
 /* ---- Announcements */
 
-static inline bool is_granted(const hki_p2p_peer *peer, const hki_record *a)
-{
-    const hki_record *g = &peer->advance;
-    return g->kind && g->tag == a->tag && g->bytes == a->bytes &&
-           (g->dtype == a->dtype || g->dtype == HKI_ANY_DTYPE);
-}
-
 /* Only an announcement can carry answers, and a separate message costs more than its copies. */
 static inline bool prefers_advance_grant(const hki_p2p_peer *peer, size_t bytes)
 {
@@ -254,11 +249,12 @@ static HKI_INLINED uint8_t choose_protocol(const hki_tasks *tasks, hki_p2p_peer 
                  most = hki_max(hki_min(usual, PIECES * peer->port->per_peer_bytes), in_flight);
     /* Pinned buffers must not wait for a receiver that may not be reading. */
     if (is_staged || a->bytes > most) return HKI_RECORD_ANNOUNCE;
-    const bool eager = is_granted(peer, a) ? a->bytes <= peer->inline_bytes &&
-                                                 !prefers_advance_grant(peer, a->bytes)
-                                           : hki_p2p_has_credit(peer, a->bytes) &&
-                                                 peer->eager_credit + hki_p2p_cost(a->bytes) <=
-                                                     EAGER_CREDIT_BYTES + 2 * in_flight;
+    const bool eager = hki_record_grants(&peer->advance, a)
+                           ? a->bytes <= peer->inline_bytes &&
+                                 !prefers_advance_grant(peer, a->bytes)
+                           : hki_p2p_has_credit(peer, a->bytes) &&
+                                 peer->eager_credit + hki_p2p_cost(a->bytes) <=
+                                     EAGER_CREDIT_BYTES + 2 * in_flight;
     return eager ? HKI_RECORD_EAGER : HKI_RECORD_ANNOUNCE;
 }
 
@@ -274,7 +270,7 @@ static HKI_INLINED bool put_announcement(hki_tasks *tasks, hki_p2p_peer *peer, c
 /* Counts an announcement that has left, and returns the state of its send. */
 static inline hki_p2p_state count_sent(hki_p2p_peer *peer, const hki_record *a)
 {
-    const bool waits = a->kind != HKI_RECORD_BUFFERED && !is_granted(peer, a);
+    const bool waits = a->kind != HKI_RECORD_BUFFERED && !hki_record_grants(&peer->advance, a);
     const bool unsolicited = waits && a->kind == HKI_RECORD_EAGER;
     if (unsolicited) peer->eager_credit += hki_p2p_cost(a->bytes);
     if (unsolicited || a->kind == HKI_RECORD_BUFFERED) peer->credit_used += hki_p2p_cost(a->bytes);
@@ -312,7 +308,7 @@ static bool announce(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     if (x->kind != a.kind)
         *x = (hki_transfer){.kind = a.kind, .ordinal = hki_next_ordinal(peer->announced)};
     const bool eager = a.kind != HKI_RECORD_ANNOUNCE;
-    if (!eager && direct && !buffers && !posted && is_granted(peer, &a)) {
+    if (!eager && direct && !buffers && !posted && hki_record_grants(&peer->advance, &a)) {
         put_answers(tasks, peer); /* the peer's payload need not wait for this one */
         if (!put_piece(tasks, peer, t)) return false; /* it stands for the announcement */
     } else {

@@ -10,7 +10,7 @@
  * holds a peer's HKI_RECORD_POSTED. */
 typedef struct hki_unexpected {
     hki_tree_node node;
-    struct hki_unexpected *next; /* in a free list */
+    struct hki_unexpected *next; /* in a free list, or among a peer's cancelled grants */
     hki_record record;
     uint32_t from, ordinal;
     size_t filled; /* bytes of payload that have arrived */
@@ -52,12 +52,13 @@ typedef struct hki_p2p_peer {
     hki_trial *trials;                /* of copy protocols; NULL before the first large send */
     /* As a receiver. */
     hki_task_queue grants;
-    uint32_t arrived;        /* the ordinal of the last announcement from it */
-    uint32_t parsed;         /* bytes of its oldest message that were handled */
-    hk_request *candidate;   /* the receive to grant in advance */
-    hk_request *advanced;    /* the receive that was granted in advance */
-    hk_request *receiving;   /* the receive that got the last piece */
-    hki_unexpected *filling; /* an unexpected message whose payload is still arriving */
+    uint32_t arrived;          /* the ordinal of the last announcement from it */
+    uint32_t parsed;           /* bytes of its oldest message that were handled */
+    hk_request *candidate;     /* the receive to grant in advance */
+    hk_request *advanced;      /* the receive that was granted in advance */
+    hk_request *receiving;     /* the receive that got the last piece */
+    hki_unexpected *filling;   /* an unexpected message whose payload is still arriving */
+    hki_unexpected *cancelled; /* see p2p_cancel.c; newest first, until their payload is whole */
     size_t stored, credit_due;
     uint32_t reported; /* unmatched receives whose HKI_RECORD_POSTED has left */
     bool told_closing;

@@ -47,7 +47,8 @@ enum {
     HKI_RECORD_ADVANCE,  /* grants the announcement of this ordinal if it has this envelope */
     HKI_RECORD_CREDIT,   /* returns the credit of buffered messages; number 1: closing */
     HKI_RECORD_RESUME,   /* turns the announcement of this ordinal into a buffered one */
-    HKI_RECORD_POSTED    /* a receive for the next unpaired announcement of its tag: p2p_posted.c */
+    HKI_RECORD_POSTED,   /* a receive for the next unpaired announcement of its tag: p2p_posted.c */
+    HKI_RECORD_GRANTED   /* never sent: an announcement that a cancelled receive has granted */
 };
 
 #define HKI_RECORD_BYTES ((size_t)16)
@@ -81,6 +82,13 @@ static inline hki_record hki_record_get(const uint8_t *from)
     const uint64_t second = hki_get64(from + sizeof first);
     return (hki_record){(uint8_t)first, (uint8_t)(first >> 8), first >> 16, (uint32_t)second,
                         (int32_t)(second >> 32)};
+}
+
+/* Returns whether an advance grant has the envelope of this announcement. */
+static inline bool hki_record_grants(const hki_record *g, const hki_record *a)
+{
+    return g->kind && g->tag == a->tag && g->bytes == a->bytes &&
+           (g->dtype == a->dtype || g->dtype == HKI_ANY_DTYPE);
 }
 
 static inline uint32_t hki_next_ordinal(uint32_t n) { return (n + 1) & HKI_ORDINAL_MASK; }

@@ -19,6 +19,7 @@ hki_unexpected *hki_p2p_allocate(hki_p2p *p2p, size_t bytes)
 
 void hki_p2p_recycle(hki_p2p *p2p, hki_unexpected *u)
 {
+    if (u->record.kind == HKI_RECORD_GRANTED) return hki_free(u);
     const size_t bytes = eager_bytes(&u->record);
     if (p2p->free_bytes + hki_p2p_cost(bytes) > HKI_CREDIT_BYTES) return hki_free(u);
     hki_unexpected **list = &p2p->free[hki_p2p_size_class(bytes)];
@@ -72,6 +73,11 @@ static void free_tree(hki_tree_node **tree)
 
 void hki_p2p_free_unexpected(hki_p2p *p2p)
 {
+    for (uint32_t r = 0; p2p->peers && r < p2p->ranks; r++)
+        for (hki_unexpected *u = p2p->peers[r].cancelled, *next; u; u = next) {
+            next = u->next;
+            if (u->record.kind != HKI_RECORD_GRANTED) hki_free(u);
+        }
     free_tree(&p2p->waiting);
     free_tree(&p2p->posted);
     for (size_t k = 0; k < HKI_P2P_SIZE_CLASSES; k++)

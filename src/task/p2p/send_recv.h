@@ -106,6 +106,9 @@ struct hk_request *hki_p2p_new(hki_tasks *, const hki_signature *, const void *i
 void hki_p2p_submit(struct hk_request *);
 /* Schedules the sends and receives that waited for the buffers of this finished task. */
 void hki_p2p_unblock(struct hk_request *);
+/* Finishes an unfinished receive without a message, which a later one then gets. Returns false, and
+ * changes nothing, if it is too late for that, or under HK_SCOPE_PEER. May record a fault. */
+bool hki_p2p_cancel(struct hk_request *);
 /* Drops all references to tasks, after all of them have failed. */
 void hki_p2p_forget_tasks(hki_tasks *);
 /* Makes progress on all unfinished sends and receives. This and the next two may finish and recycle

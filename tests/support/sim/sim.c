@@ -352,6 +352,13 @@ static void expect(hki_port *port, uint32_t peer, void *place, size_t bytes, siz
         p->expected[peer] = (struct expected){place, bytes, ahead, fingerprint, l->taken + 1};
 }
 
+static bool unexpect(hki_port *port, uint32_t peer, uint64_t fingerprint)
+{
+    struct expected *e = &((sim_port *)port)->expected[peer];
+    if (e->fingerprint == fingerprint) *e = (struct expected){0};
+    return true;
+}
+
 /* Puts the message on its lane to the i-th destination. */
 static void send_to(sim_port *p, const hki_outgoing *o, uint32_t i)
 {
@@ -465,9 +472,9 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 
 static void close_port(hki_port *port) {}
 
-static const hki_port_ops ops = {reserve, NULL,   commit,     settled, lendable, peek, NULL, expect,
-                                 release, unread, close_port, NULL,    NULL,     NULL, NULL,
-                                 NULL,    NULL};
+static const hki_port_ops ops = {reserve, NULL,   commit,  settled, lendable,   peek,
+                                 NULL,    expect, release, unread,  close_port, NULL,
+                                 NULL,    NULL,   NULL,    NULL,    NULL,       unexpect};
 
 /* When something on its way reaches rank r next. Only the first untaken message of a lane can make
  * a difference. */
