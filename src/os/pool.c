@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Best fit over a list. A new buffer replaces idle ones of as many bytes, which were all too small,
- * so the pool stays near the peak of what is in use. */
+ * Best fit over a list, up to twice the size: a pending call must not hold much more than it needs.
+ * A new buffer replaces smaller idle ones of as many bytes, so the pool stays near the peak of what
+ * is in use. */
 #include "os/pool.h"
 
 #include <pthread.h>
@@ -35,7 +36,7 @@ static pool_header *take_best(size_t bytes)
     pool_header **best = NULL;
     lock();
     for (pool_header **at = &idle; *at && !(best && (*best)->bytes == bytes); at = &(*at)->next)
-        if ((*at)->bytes >= bytes && (!best || (*at)->bytes < (*best)->bytes)) best = at;
+        if ((*at)->bytes >= bytes && (*at)->bytes <= (best ? (*best)->bytes : 2 * bytes)) best = at;
     pool_header *found = best ? *best : NULL;
     if (found) *best = found->next;
     unlock();
@@ -46,8 +47,11 @@ static void release(size_t bytes)
 {
     for (size_t freed = 0; freed < bytes;) {
         lock();
-        pool_header *h = idle;
-        if (h) idle = h->next;
+        pool_header **at = &idle;
+        while (*at && (*at)->bytes >= bytes)
+            at = &(*at)->next;
+        pool_header *h = *at;
+        if (h) *at = h->next;
         unlock();
         if (!h) return;
         freed += h->bytes;
