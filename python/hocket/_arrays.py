@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ctypes
 import enum
+import functools
 import math
 import re
 import sys
@@ -140,6 +141,43 @@ def element_of_format(text: bytes, size: int) -> int:
     name = text.decode(errors="replace").lstrip("@=<")
     has_objects = "O" in re.sub(":[^:]*:", "", name)
     return element("O" if has_objects else _FORMAT_KINDS.get(name, "V"), size, name)
+
+
+def _runs(dtype: Any) -> list[tuple[int, int]]:
+    """Returns the start and end of each run of an item's bytes that are in a field."""
+    if dtype.subdtype:
+        base = dtype.base
+        if (inner := _runs(base)) == [(0, base.itemsize)] or not base.itemsize:
+            return [(0, dtype.itemsize)]
+        parts = [(offset, inner) for offset in range(0, dtype.itemsize, base.itemsize)]
+    elif dtype.fields:
+        parts = [(field[1], _runs(field[0])) for field in dtype.fields.values()]
+    else:
+        return [(0, dtype.itemsize)]
+    runs: list[tuple[int, int]] = []
+    for start, end in sorted((at + a, at + b) for at, inner in parts for a, b in inner if a < b):
+        if runs and start <= runs[-1][1]:
+            start, end = runs[-1][0], max(end, runs.pop()[1])
+        runs.append((start, end))
+    return runs
+
+
+@functools.cache  # keeps the table, whose address pending calls hold
+def _field_table(runs: tuple[tuple[int, int], ...]) -> ctypes.Array[ctypes.c_uint32]:
+    return (ctypes.c_uint32 * (2 * len(runs) + 2))(*(n for a, b in runs for n in (a, b - a)))
+
+
+def fields_of_dtype(dtype: Any) -> int:
+    """Returns the address of a list of hki_field, or 0 if an item has no bytes outside fields."""
+    runs = tuple(_runs(dtype))
+    return 0 if runs == ((0, dtype.itemsize),) else ctypes.addressof(_field_table(runs))
+
+
+def fields_of(array: Any, item_bytes: int) -> int:
+    """The same for a memoryview or a wrapper of a NumPy array."""
+    dtype = getattr(array.obj if isinstance(array, memoryview) else array, "dtype", None)
+    has_fields = getattr(dtype, "fields", None) and getattr(dtype, "itemsize", 0) == item_bytes
+    return fields_of_dtype(dtype) if has_fields else 0
 
 
 def read_only(what: str, array: Any) -> _errors.Invalid:
@@ -284,3 +322,23 @@ def empty(like: Any, shape: tuple[int, ...]) -> Any:
     if isinstance(like, (bytes, bytearray, memoryview)):
         return bytearray(math.prod(shape) * memoryview(like).itemsize)
     raise _errors.Invalid(f"a result cannot be made like a {type(like).__name__}: pass out=")
+
+
+def empty_of(like: Any, packed: int, name: bytes, shape: tuple[int, ...]) -> Any:
+    """Like empty(), for a peer's element and its name. Returns None if that is no known type."""
+    is_tensor = type(like).__module__.partition(".")[0] == "torch"
+    if not is_tensor and form_of(type(like)) != Form.NDARRAY:
+        return None
+    if view(like, "array").element == packed:
+        return empty(like, shape)
+    import numpy
+
+    kind = chr(packed >> 8 & 0xFF)
+    try:
+        dtype = numpy.dtype(name.decode() if kind == "V" else f"{kind}{packed >> 32}")
+    except (TypeError, ValueError, SyntaxError):
+        return None
+    if element_of_dtype(dtype) != packed or (is_tensor and kind == "V"):
+        return None
+    made = numpy.empty(shape, dtype)
+    return sys.modules["torch"].from_numpy(made) if is_tensor else made

@@ -11,23 +11,25 @@ docs/guides/python.md has the main rules. These cover the rarer cases:
 
 - Non-root ranks of a scatter must pass out. exscan returns None on rank 0. recv returns the source
   rank. Only sendrecv accepts None as a peer.
-- After Ctrl-C, the next barrier() waits until an interrupted collective has completed. An
-  interrupted recv stays posted, and takes the next matching message.
+- After Ctrl-C, a collective goes on, and owns its arrays until the next barrier() returns. A send
+  goes on with a copy of its data. A receive is cancelled, unless its message has begun to arrive.
+  That gets 1 s to complete, or else the communicator is aborted.
 - Outside the _v methods, shape (2, 3) matches (3, 2), a complex number two floats, and bool matches
   uint8. send and recv copy arrays of dtypes without reductions, to compare the dtype.
-- An array that is not C-contiguous is copied in the call, or as an output when the operation
-  completes. New results are in C order. If all ranks have Fortran arrays, x.T avoids the copies.
-- Python's True is summed as 1.
+- An array that is not C-contiguous is copied, and so is a view of some fields. New results are in C
+  order. If all ranks have Fortran arrays, x.T avoids the copies.
+- Python's True is summed as 1. A Python integer must have at most 64 bits; a result may have more.
 - Read-only arrays, scalars, bytes, and JAX, TensorFlow and Arrow arrays are no outputs (Invalid).
-- The _object methods use pickle protocol 5, which does not copy large contiguous arrays. A rank
-  gets its own object back, not a copy.
+- The _object methods use pickle protocol 5, so a blocking call sends large contiguous arrays
+  without a copy.
 - If one rank of a _v or _object collective cannot send its argument, it raises its own error, and
   the ranks that need the data raise Invalid. The communicator still works, except after gather_v.
 - broadcast of a scalar returns the root's.
 - Exceptions of pickle, such as TypeError, pass through unchanged.
 
 In the _v and _object methods, timeout applies to each of their operations, and Ctrl-C aborts the
-communicator. They reserve the tags below -2**31 + 2**20.
+communicator, except in send_object and in a recv_object without a message. They reserve the tags
+below -2**31 + 2**20.
 
 Ctrl-C in shrink, grow or admit aborts the old communicator and cancels the call.
 """
@@ -35,11 +37,12 @@ Ctrl-C in shrink, grow or admit aborts the old communicator and cancels the call
 from __future__ import annotations
 
 import atexit
+import operator
 import weakref
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
-from . import _native, _recovery, _stats
+from . import _errors, _native, _recovery, _stats
 from ._handle import EXIT_SECONDS, Handle, note_exit
 from ._library import binding
 
@@ -93,6 +96,13 @@ def wait_any(works, timeout=None):
     return binding().wait_any(works, timeout)
 
 
+def _check_ints(call: str, *arguments: tuple[str, int]) -> None:
+    """Raises Invalid for a value that ctypes would truncate."""
+    for name, value in arguments:
+        if not hasattr(value, "__index__") or not -(2**31) <= operator.index(value) < 2**31:
+            raise _errors.Invalid(f"{call}: {name} is {value!r}: pass an integer of 32 bits")
+
+
 _alive: weakref.WeakSet[Comm] = weakref.WeakSet()
 
 
@@ -106,8 +116,9 @@ def _leave() -> None:
 class Comm:
     """Ranks that communicate. Made by init(), split(), dup() or group().
 
-    A context manager: leaving it destroys the communicator. May be used from several threads; the
-    order of calls, the same on all ranks, is then the caller's affair.
+    A context manager: leaving it destroys the communicator. An exception other than sys.exit(0)
+    aborts its pending calls. May be used from several threads; the order of calls, the same on all
+    ranks, is then the caller's affair.
     """
 
     __slots__ = ("_queue", "__dict__", "__weakref__")  # the library reads the first slot
@@ -128,8 +139,9 @@ class Comm:
     def __enter__(self) -> Comm:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self.destroy(0.0 if kind else _DESTROY_SECONDS)
+    def __exit__(self, kind: type[BaseException] | None, error: object, _: object) -> None:
+        is_good = not kind or (isinstance(error, SystemExit) and error.code in (None, 0))
+        self.destroy(_DESTROY_SECONDS if is_good else 0.0)
 
     # ---- Collectives
 
@@ -253,7 +265,7 @@ class Comm:
 
     @_native.method
     def send_object(self, obj, peer, tag=0, *, async_op=False, timeout=None):
-        """Sends ``obj`` to a recv_object of ``peer``."""
+        """Sends ``obj``, as it is during this call, to a recv_object of ``peer``."""
 
     @_native.method
     def recv_object(self, peer=ANY_SOURCE, tag=0, *, return_source=False, timeout=None):
@@ -304,8 +316,9 @@ class Comm:
         """Collective.
 
         Ranks of one color (>= 0) form a communicator, ordered by (key, rank); color -1 takes no
-        part and gets None.
+        part and gets None. Both are integers of 32 bits.
         """
+        _check_ints(f"rank {self.rank}: split", ("color", color), ("key", key))
         made = self._handle.derive(self._handle.lib.free.hk_comm_split, color, key)
         return Comm(made) if made else None
 
@@ -319,6 +332,7 @@ class Comm:
         """A communicator of these ranks in this order, made by them alone, without a word between
         them. ``tag`` tells groups apart.
         """
+        _check_ints(f"rank {self.rank}: group", ("tag", tag), *(("a rank", r) for r in ranks))
         return Comm(self._handle.group(ranks, tag))
 
     def shrink(self, step: int = 0) -> tuple[Comm, _recovery.Agreement]:

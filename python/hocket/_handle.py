@@ -147,6 +147,8 @@ class Handle:
         "_all_frames",
         "_pending",
         "_to_poll",
+        "_poll_all_at",
+        "_completed",
         "_lock",
         "__weakref__",
     )
@@ -169,6 +171,7 @@ class Handle:
         self.queue = binding().queue(self, at, self._pending)
         self.spins: bool = self.queue.spins
         self._to_poll: deque[Request] = deque()  # the order in which _sweep visits them
+        self._poll_all_at, self._completed = 0.0, 0  # see _sweep
         self._lock = _threads.Lock()
         self.backend: Any = None  # native code that issues operations, with finish() and close()
         self.leaves = False  # destroy() ends unfinished operations without aborting other ranks
@@ -425,21 +428,27 @@ class Handle:
         """Releases the buffers of finished requests, in amortized constant time.
 
         Stops at the first unfinished request. In a long queue that one moves to the back, so that
-        it cannot hold on to all later ones.
+        it cannot hold on to all later ones. If operations have completed, it polls all requests
+        after a time that grows with their number.
         """
-        queue = self._to_poll
-        while queue:
+        queue, polls_all = self._to_poll, False
+        if len(queue) > 1 and (now := _clock.now()) >= self._poll_all_at:
+            self._poll_all_at = now + 1e-3 + 50e-6 * len(queue)
+            before, self._completed = self._completed, self.queue.completed()
+            polls_all = before != self._completed
+        for _ in range(len(queue)):
             try:
                 request = queue.popleft()
             except IndexError:  # another thread took the last one
                 return
             if request.poll():
                 continue
-            if len(queue) < _POLLED_IN_ORDER:
-                queue.appendleft(request)
-            else:
+            if polls_all or len(queue) >= _POLLED_IN_ORDER:
                 queue.append(request)
-            return
+            else:
+                queue.appendleft(request)
+            if not polls_all:
+                return
 
     def set_timeout(self, seconds: float) -> None:
         """Sets the timeout of later operations. That of a collective starts when it runs."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import importlib
 import inspect
+import math
 import operator
 import pickle
 from collections.abc import Callable, Iterable
@@ -48,6 +49,8 @@ def install(cls: type, declared: dict[str, Any]) -> None:
 form_of = _arrays.form_of
 element_of_dtype = _arrays.element_of_dtype
 element_of_format = _arrays.element_of_format
+fields_of_dtype = _arrays.fields_of_dtype
+fields_of = _arrays.fields_of
 empty = _arrays.empty
 opaque_name = _arrays.opaque_names.__getitem__
 site = _call_site.site
@@ -83,6 +86,35 @@ def wrong_dtype(rank: int, source: int, sent: bytes, opaque: int) -> _errors.Mis
     return _errors.Mismatch(
         f"rank {rank}: recv: rank {source} has sent {sent.decode(errors='replace')}, but the "
         f"array is {opaque_name(opaque).decode()}: use the same dtype"
+    )
+
+
+def without_rows(
+    rank: int, call: str, blank: Any, element: int, name: bytes, ndim: int, shape: tuple[int, ...]
+) -> object:
+    """Returns an array like ``blank`` for another rank's element and axes after the first."""
+    made = _arrays.empty_of(blank, element, name, (0, *shape[:ndim]))
+    if made is None or ndim > len(shape):
+        raise _errors.Mismatch(
+            f"rank {rank}: {call}: the array is empty, and lacks the dtype or shape of the other "
+            "ranks' rows: give it those, as in numpy.empty((0, 3), dtype)"
+        )
+    return made
+
+
+def integer_sum(low: int, high: int, divisor: int) -> float:
+    total = low + (high << 32)
+    return total / divisor if divisor else total
+
+
+def integer_product(factors: bytes) -> int:
+    return math.prod(memoryview(factors).cast("q"))
+
+
+def inexact_output(rank: int, result: float) -> _errors.Invalid:
+    return _errors.Invalid(
+        f"rank {rank}: the result, {result!r:.40}, is no 64-bit integer: leave out out=, and use "
+        "what the call returns"
     )
 
 

@@ -15,9 +15,10 @@ typedef uint32_t u32x4 __attribute__((vector_size(16)));
 #define ZIP(a, b, i) __builtin_shuffle(a, b, (u32x4){(i), (i) + 4, (i) + 1, (i) + 5})
 #endif
 
-void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
-                      const ptrdiff_t *shape, const ptrdiff_t *strides)
+void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, const hki_field *fields,
+                      int ndim, const ptrdiff_t *shape, const ptrdiff_t *strides)
 {
+    s->fields = fields;
     s->data = data;
     s->run_bytes = item_bytes;
     s->naxes = 0;
@@ -26,7 +27,7 @@ void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, int ndim,
     for (int i = ndim - 1; i >= 0; dense_stride *= shape[i--]) {
         if (shape[i] == 1) continue;
         hki_axis *inner = &s->axes[s->naxes ? s->naxes - 1 : 0];
-        if (!s->naxes && (!strides || strides[i] == dense_stride))
+        if (!s->naxes && !fields && strides[i] == dense_stride)
             s->run_bytes *= (size_t)shape[i];
         else if (s->naxes && strides[i] == inner->stride * inner->length)
             inner->length *= shape[i];
@@ -48,7 +49,7 @@ static void init_as(hki_strided *s, const void *data, const hk_tool_strides *giv
         shape[i] = (ptrdiff_t)given->sizes[i];
         strides[i] = (ptrdiff_t)(given->strides[i] * given->item_bytes);
     }
-    hki_strided_init(s, (void *)(uintptr_t)data, given->item_bytes, (int)given->dims, shape,
+    hki_strided_init(s, (void *)(uintptr_t)data, given->item_bytes, NULL, (int)given->dims, shape,
                      strides);
 }
 
@@ -83,7 +84,7 @@ static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t 
     const hki_axis x = s->axes[0], y = s->axes[1];
     const bool transposes = y.length > 1 && labs(y.stride) < labs(x.stride);
     const ptrdiff_t width = !transposes ? x.length : x.stride % CONFLICT_BYTES ? WIDE_TILE : TILE;
-    const bool has_squares = bytes == 4 && y.stride == 4 && x.length >= TILE;
+    const bool has_squares = bytes == 4 && y.stride == 4 && x.length >= TILE && !s->fields;
     const ptrdiff_t rows_in_squares = has_squares ? y.length / 4 * 4 : 0;
     for (ptrdiff_t top = 0; top < y.length; top += TILE)
         for (ptrdiff_t left = 0; left < x.length; left += width)
@@ -107,15 +108,17 @@ static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t 
             }
 }
 
-static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *dense, bool to_dense)
+static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *dense, bool to_dense,
+                      size_t bytes)
 {
     if (naxes > 2) {
         const hki_axis a = s->axes[naxes - 1];
         for (ptrdiff_t i = 0; i < a.length; i++)
-            copy_axes(s, naxes - 1, data + i * a.stride, dense + i * a.dense_stride, to_dense);
+            copy_axes(s, naxes - 1, data + i * a.stride, dense + i * a.dense_stride, to_dense,
+                      bytes);
         return;
     }
-    switch (s->run_bytes) {
+    switch (bytes) {
     case 1:
         return copy_plane(s, data, dense, to_dense, 1);
     case 2:
@@ -127,13 +130,16 @@ static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *d
     case 16:
         return copy_plane(s, data, dense, to_dense, 16);
     default:
-        return copy_plane(s, data, dense, to_dense, s->run_bytes);
+        return copy_plane(s, data, dense, to_dense, bytes);
     }
 }
 
 void hki_strided_copy(const hki_strided *s, void *dense, bool to_dense)
 {
-    copy_axes(s, s->naxes, s->data, dense, to_dense);
+    if (!s->fields) return copy_axes(s, s->naxes, s->data, dense, to_dense, s->run_bytes);
+    for (const hki_field *f = s->fields; f->bytes; f++)
+        copy_axes(s, s->naxes, s->data + f->offset, (uint8_t *)dense + f->offset, to_dense,
+                  f->bytes);
 }
 
 void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *strides)

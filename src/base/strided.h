@@ -13,18 +13,29 @@ typedef struct hki_axis {
     ptrdiff_t length, stride, dense_stride; /* strides are in bytes */
 } hki_axis;
 
+/* Some bytes of each item. A list of them ends with one of 0 bytes. */
+typedef struct hki_field {
+    uint32_t offset, bytes;
+} hki_field;
+
 /* The two innermost axes come first. They are copied in tiles, so a transpose stays in cache. */
 typedef struct hki_strided {
     uint8_t *data;
-    size_t run_bytes; /* contiguous on both sides */
+    size_t run_bytes;        /* contiguous on both sides */
+    const hki_field *fields; /* NULL, or the only bytes of each run that are the array's */
     int naxes;
     hki_axis axes[HKI_MAX_AXES];
 } hki_strided;
 
-/* NULL strides are those of C order. */
-void hki_strided_init(hki_strided *, void *data, size_t item_bytes, int ndim,
+/* The array is not empty. NULL fields cover the whole item. */
+void hki_strided_init(hki_strided *, void *data, size_t item_bytes, const hki_field *, int ndim,
                       const ptrdiff_t *shape, const ptrdiff_t *strides);
+/* Touches no byte between fields, on either side. */
 void hki_strided_copy(const hki_strided *, void *dense, bool to_dense);
+/* Returns the bytes from the array's lowest address, which it stores, to its end. */
+size_t hki_strided_extent(const hki_strided *, uintptr_t *lowest);
+/* Returns whether they have a byte in common. Two columns of a matrix have none. */
+bool hki_strided_overlap(const hki_strided *, const hki_strided *);
 
 /* The same for the arrays of unstable/layouts.h. */
 void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *);

@@ -100,7 +100,7 @@ bool hki_dependency_events_done(hk_request *t)
 {
     if (HKI_UNLIKELY(t->after.each != NULL)) {
         if (hki_after_waits(&t->after)) return false;
-        const hk_status failed = hki_after_status(&t->after);
+        const hk_status failed = hki_after_complete(&t->after);
         hki_after_forget(&t->after);
         if (failed) {
             hki_record_fault(t->tasks, HK_ABORTED, t->tasks->routes->shape.rank, t);

@@ -62,9 +62,17 @@ hk_status hki_event_wait(hk_event *event, uint64_t timeout_us)
     return event->status;
 }
 
+static void run_action(hk_event *event)
+{
+    if (!event->action) return;
+    event->action(event->arg);
+    event->action = NULL;
+}
+
 void hki_event_finish(hk_event **event, hk_status status)
 {
     if (!*event) return;
+    if (!status) run_action(*event);
     hki_event_record(*event, status);
     hki_event_drop(*event);
     *event = NULL;
@@ -113,10 +121,12 @@ bool hki_after_waits(const hki_after_list *l)
     return false;
 }
 
-hk_status hki_after_status(const hki_after_list *l)
+hk_status hki_after_complete(const hki_after_list *l)
 {
     hk_status status = HK_OK;
     for (uint32_t i = 0; i < l->count && !status; i++)
         status = l->each[i].event->status;
+    for (uint32_t i = 0; i < l->count && !status; i++)
+        run_action(l->each[i].event);
     return status;
 }

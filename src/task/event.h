@@ -30,6 +30,10 @@ struct hk_event {
     _Atomic uint32_t users, recorded; /* recorded: threads sleep on it */
     hk_status status;                 /* once recorded */
     hki_after *waiting;
+    /* Optional. Runs once, under the engine's lock: when the event's task has succeeded or, if it
+     * has none, before a task that comes after it starts. */
+    void (*action)(void *arg);
+    void *arg;
 };
 
 hk_event *hki_event_new(void);        /* with one user; NULL without memory */
@@ -49,7 +53,8 @@ void hki_event_finish(hk_event **, hk_status);
 /* Comes after n events, none of them NULL. HK_NO_MEMORY: after none. */
 hk_status hki_after_set(hki_after_list *, hki_engine *, hk_event *const *events, size_t n);
 bool hki_after_waits(const hki_after_list *);       /* for one event at least */
-hk_status hki_after_status(const hki_after_list *); /* all are recorded: the first that failed */
+/* All are recorded. Returns the first failure, or else runs their actions. */
+hk_status hki_after_complete(const hki_after_list *);
 void hki_after_forget(hki_after_list *);            /* it comes after nothing any more */
 
 #endif

@@ -37,6 +37,8 @@ static hk_status copy_input(hk_request *t)
     return HK_OK;
 }
 
+bool hki_input_copy_detach(hk_request *t) { return !is_lent(t) && !copy_input(t); }
+
 static hk_status release(hki_tasks *tasks, finder *find, const void *memory, size_t bytes)
 {
     for (;;) {

@@ -1,19 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """One rank that makes each call in hocket and in mpi4py, and compares the results.
 
-The argument is hocket's transport. Types and shapes are drawn alike on all ranks. Values and memory
-layouts differ between them.
+The arguments are hocket's transport and an optional seed. Types and shapes are drawn alike on all
+ranks. Values and memory layouts differ between them.
 """
 
+import os
 import random
+import signal
 import sys
+import threading
 
 import numpy as np
 from mpi4py import MPI
 
 import hocket
 
-SEED, ROUNDS = 1, 30
+SEED, ROUNDS = int(sys.argv[2]) if sys.argv[2:] else 1, 30
 NUMBERS = ["i1", "u2", "i4", "i8", "f4", "f8", "c16"]
 OTHERS = ["?", "f2", "g", ">i4", "M8[s]", "S3", "U2", [("id", "i2"), ("x", "f8", 2)]]
 OPS = {"sum": MPI.SUM, "prod": MPI.PROD, "min": MPI.MIN, "max": MPI.MAX, "bxor": MPI.BXOR}
@@ -192,6 +195,119 @@ def objects(comm, mpi, root):
     work.wait()
 
 
+def extreme_integers(comm, mpi, root):
+    edges = [0, 1, -1, 3, 2**31, -(2**32), 2**53 + 1, 2**63 - 1, -(2**63)]
+    x, op = edges[own.integers(len(edges))], shared.choice([*OPS])
+    same(comm.all_reduce(x, op), mpi.allreduce(x, OPS[op]))
+    same(comm.reduce(x, root, op, async_op=True).wait(), mpi.reduce(x, OPS[op], root))
+    same(comm.scan(x, op), mpi.scan(x, OPS[op]))
+    same(comm.exscan(x, op), mpi.exscan(x, OPS[op]))
+    same(comm.all_reduce(x, "avg"), mpi.allreduce(x) / mpi.size)
+
+
+def reused_objects(comm, mpi, root):
+    """The argument changes after each call, and no result may."""
+    x = {"list": [], "array": np.zeros(shared.choice([3, 2000, 50_000]))}
+    right, left = (mpi.rank + 1) % mpi.size, (mpi.rank - 1) % mpi.size
+    sends = comm.send_object(x, right, async_op=True), mpi.isend(x, right)
+    ours = [comm.broadcast_object(x, root), comm.all_gather_object(x), comm.gather_object(x, root)]
+    theirs = [mpi.bcast(x, root), mpi.allgather(x), mpi.gather(x, root)]
+    ours.append(comm.scatter_object([x] * mpi.size, root))
+    theirs.append(mpi.scatter([x] * mpi.size, root))
+    x["list"].append(1)
+    x["array"] += 1
+    mpi.Barrier()
+    same([*ours, comm.recv_object(left)], [*theirs, mpi.recv(source=left)])
+    for send in sends:
+        send.wait()
+
+
+def lists_of_rows(comm, mpi, row, root):
+    """NumPy gives an empty list the shape (0,), and f64."""
+    dtype = shared.choice(["i2", "f8", "c8", "?", "M8[s]", "U2"])
+    lists = [list(draw((own.integers(3) * (r != root), *row), dtype)) for r in range(mpi.size)]
+    lists[-1] += list(draw((int(mpi.rank == 0), *row), dtype))
+    arrays = [np.array(rows, dtype if rows else None) for rows in lists]
+
+    def joined(each):
+        return np.array([x for rows in each for x in rows], dtype).reshape(-1, *row)
+
+    if 0 not in row:
+        expected = joined(mpi.allgather(lists[-1]))
+        same(comm.all_gather_v(arrays[-1]), expected)
+        same(comm.gather_v(arrays[-1], root), expected if mpi.rank == root else None)
+        same(comm.all_to_all_v(arrays), [joined([rows]) for rows in mpi.alltoall(lists)])
+
+
+def calls_on_overlapping_views(comm, mpi, root):
+    """Pending calls on views of one table must act like mpi4py's blocking ones on copies."""
+    fields = [("a", "i8"), ("b", "i8"), ("c", "i8")]
+    ours = draw((12, 12), "i8" if shared.randrange(2) else fields)
+    theirs, shape = ours.copy(), shared.choice([(4, 4), (2, 12), (6, 1)])
+    right, left = (mpi.rank + 1) % mpi.size, (mpi.rank - 1) % mpi.size
+
+    def views(field):
+        steps = [shared.choice([1, 1, -1, 12 // n]) for n in shape]
+        starts = [shared.randrange(13 - n * abs(step)) for n, step in zip(shape, steps)]
+        index = tuple(slice(i, i + n * abs(s), abs(s)) for i, n, s in zip(starts, shape, steps))
+        signs = tuple(slice(None, None, np.sign(step)) for step in steps)
+        transposes = shared.randrange(2)
+        tables = [x[field] if x.dtype.names else x for x in (ours, theirs)]
+        return [(x.T if transposes else x)[index][signs] for x in tables]
+
+    calls = [shared.randrange(4) for _ in range(12)]
+    pairs = [views(shared.choice(["a", "b"] + [["a", "c"]] * bool(call))) for call in calls]
+    expected = []
+    for call, (_, y) in zip(calls, pairs):
+        if call == 3:
+            expected.append(np.stack(mpi.allgather(y.copy())).tolist())
+        elif call:
+            y[...] = mpi.bcast(y, root) if call == 1 else mpi.sendrecv(y, right, source=left)
+        else:
+            y[...] = mpi.allreduce(y.copy())
+    if mpi.rank == root:  # it is late, so that the calls of the others are all pending
+        mpi.Barrier()
+    works = [
+        [
+            lambda x: comm.all_reduce(x, out=x, async_op=True),
+            lambda x: comm.broadcast(x, root, async_op=True),
+            lambda x: comm.sendrecv(x, right, left, out=x, async_op=True),
+            lambda x: comm.all_gather(x, async_op=True),
+        ][call](x)
+        for call, (x, _) in zip(calls, pairs)
+    ]
+    if mpi.rank != root:
+        mpi.Barrier()
+    results = hocket.wait_all(works[::-1])[::-1]
+    assert [x.tolist() for call, x in zip(calls, results) if call == 3] == expected
+    same(ours, theirs)
+
+    whole, start = draw((3 * mpi.size, 2), "i8"), shared.randrange(3 * mpi.size - 2)
+    whole, part = laid_out(whole), mpi.scatter(np.split(whole, mpi.size), root)
+    same(comm.scatter_v(whole, root, out=whole[start : start + 3]), part)
+
+
+def interrupted_receive(comm, mpi, root):
+    """mpi4py's cancelled receive takes no message."""
+    size, source = shared.choice([1, 5000, 100_000]), (root + 1) % mpi.size
+    ours, theirs = np.zeros(size), np.zeros(size)
+    if mpi.rank == root:
+        try:
+            threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGINT)).start()
+            comm.recv(laid_out(ours), source)
+        except KeyboardInterrupt:
+            (request := mpi.Irecv(theirs, source)).Cancel()
+            request.Wait()
+    mpi.Barrier()
+    if mpi.rank == source:
+        comm.send(x := draw(size, "f8"), root)
+        mpi.Send(x, root)
+    elif mpi.rank == root:
+        comm.recv(ours, source)
+        mpi.Recv(theirs, source)
+    same(ours, theirs)
+
+
 def completion_order(comm, mpi):
     """Each rank sends itself one message at a time, so the order is determined."""
     order = shared.sample(range(70), 70)
@@ -215,6 +331,12 @@ def compare(mpi):
             messages(comm, mpi, row, dtype)
             scalars(comm, mpi, root)
             objects(comm, mpi, root)
+            extreme_integers(comm, mpi, root)
+            reused_objects(comm, mpi, root)
+            lists_of_rows(comm, mpi, row, root)
+            calls_on_overlapping_views(comm, mpi, root)
+            if i % 15 == 0 and mpi.size > 1:
+                interrupted_receive(comm, mpi, root)
         completion_order(comm, mpi)
 
 

@@ -150,7 +150,7 @@ def large_arrays_in_objects(rank, _ranks, _place):
     with hocket.init() as comm:
         tracemalloc.start()
         got = comm.broadcast_object({"x": x})["x"]
-        assert tracemalloc.get_traced_memory()[1] < (rank + 0.1) * x.nbytes
+        assert tracemalloc.get_traced_memory()[1] < 1.1 * x.nbytes  # the result
         assert (got == x).all() and got.flags.writeable and got.flags.aligned
 
 

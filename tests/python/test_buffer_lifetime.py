@@ -4,6 +4,7 @@
 import ctypes
 import gc
 import threading
+import time
 import weakref
 
 import numpy as np
@@ -141,6 +142,24 @@ def drop_the_communicator(rank, _ranks, _place):
 
 def test_a_dropped_communicator_keeps_its_buffers(tmp_path):
     run(2, tmp_path, drop_the_communicator)
+
+
+def send_beside_a_standing_request(*_):
+    with hocket.init() as comm:
+        submit_and_drop(comm, 0, tag=1)
+        sent = submit_and_drop(comm, 0)
+        comm.recv(np.zeros(64))
+        for _ in range(100):
+            time.sleep(0.002)
+            submit_barrier(comm)
+            if sent() is None:
+                break
+        assert sent() is None
+        comm.recv(np.zeros(64), tag=1)
+
+
+def test_a_standing_request_keeps_no_later_buffer(tmp_path):
+    run(1, tmp_path, send_beside_a_standing_request)
 
 
 def post_many(_rank, _ranks, _place, send, barrier):

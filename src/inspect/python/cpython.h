@@ -56,6 +56,7 @@ enum { HKI_TPFLAGS_DEFAULT = 1 << 18, HKI_PYBUF_RECORDS_RO = 0x1c };
     X(void *, PyBool_FromLong, long)                                                               \
     X(void, PyBuffer_Release, hki_py_buffer *)                                                     \
     X(char *, PyByteArray_AsString, void *)                                                        \
+    X(void *, PyByteArray_FromObject, void *)                                                      \
     X(void *, PyByteArray_FromStringAndSize, const char *, ptrdiff_t)                              \
     X(char *, PyBytes_AsString, void *)                                                            \
     X(void *, PyBytes_FromStringAndSize, const char *, ptrdiff_t)                                  \

@@ -32,6 +32,7 @@ static void set_layout(hki_py_array *a, void *data, int ndim, const ptrdiff_t *s
         items *= (size_t)shape[i];
     }
     a->data = data;
+    a->fields = NULL;
     a->ndim = ndim;
     a->items = items;
     a->is_dense = is_dense || !items;
@@ -172,6 +173,26 @@ static bool overlaps_itself(const hki_py_array *a)
     return false;
 }
 
+/* The bytes between the fields of a view may be other fields. Those of a whole array are padding,
+ * which is faster to move than to leave out. */
+static bool find_fields(hki_py_array *a, void *object)
+{
+    static hki_py_cache tables = {.hook = "fields_of_dtype"};
+    for (const ndarray_fields *x = hki_py_body(object); a->form == HKI_PY_NDARRAY;) {
+        if (x->dtype != a->numpy_dtype) break;
+        if (!x->base) return true;
+        if (hki_py_type(x->base) != hki_py_type(object)) break;
+        x = hki_py_body(x->base);
+    }
+    const int64_t address = a->numpy_dtype ? hki_py_cache_get(&tables, a->numpy_dtype)
+                                           : hki_py_take_number(HKI_PY_HOOK(
+                                                 "fields_of", "OI", object, a->element.bytes));
+    if (address < 0) return false;
+    a->fields = (const hki_field *)(uintptr_t)address;
+    a->is_dense &= !address || !a->items;
+    return true;
+}
+
 int64_t hki_py_form_of(void *object) { return hki_py_cache_get(&forms, hki_py_type(object)); }
 
 bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is_written,
@@ -188,6 +209,7 @@ bool hki_py_describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is
                               "%s holds references to objects, which mean nothing to other ranks: "
                               "use a call such as broadcast_object",
                               name);
+    if (HKI_UNLIKELY(a->element.kind == 'V') && !find_fields(a, object)) return false;
     if (!is_written) return true;
     if (is_writable)
         return HKI_LIKELY(a->is_dense) || !overlaps_itself(a) ||

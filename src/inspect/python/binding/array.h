@@ -40,7 +40,7 @@ typedef enum hki_py_form {
 
 typedef union hki_py_scalar {
     uint8_t boolean;
-    int64_t integer;
+    int64_t integer, halves[2];
     double parts[2];
 } hki_py_scalar;
 
@@ -56,9 +56,10 @@ typedef struct hki_py_array {
     hki_py_form form;
     hki_py_element element;
     void *data;
-    void *numpy_dtype; /* borrowed; NULL for other forms */
+    void *numpy_dtype;       /* borrowed; NULL for other forms */
+    const hki_field *fields; /* NULL, or the only bytes of an item that are the array's */
     size_t items;
-    bool is_dense; /* in C order, and aligned */
+    bool is_dense; /* in C order, aligned, and without such fields */
     int ndim;
     ptrdiff_t shape[HKI_MAX_AXES + 1], strides[HKI_MAX_AXES];
 } hki_py_array;

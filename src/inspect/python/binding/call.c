@@ -3,6 +3,10 @@
 #include "inspect/python/binding/call.h"
 
 #include "comm/comm.h"
+#include "inspect/python/binding/integers.h"
+#include "inspect/python/binding/interrupt.h"
+#include "inspect/python/binding/order.h"
+#include "inspect/python/binding/staging.h"
 
 #define PARAMETER_NAME(NAME, name) [P_##NAME] = #name,
 const char *const hki_py_parameter_names[P_COUNT] = {HKI_PY_PARAMETERS(PARAMETER_NAME)};
@@ -18,7 +22,8 @@ const char *const hki_py_parameter_names[P_COUNT] = {HKI_PY_PARAMETERS(PARAMETER
 typedef struct prepared_call {
     hki_py_call *from;
     hki_py_work *work;
-    hk_call call; /* its root is also the destination */
+    int operation; /* as issued */
+    hk_call call;  /* its root is also the destination */
     hk_options options;
     size_t bytes; /* of all operands */
     int source;
@@ -114,7 +119,7 @@ static bool read_op(prepared_call *c, hki_py_array *in)
 
 /* ---- Buffers */
 
-enum { READS = 1, WRITES = 2, COPIES = 4, LABELED = 8 };
+enum { READS = HKI_PY_READS, WRITES = HKI_PY_WRITES, COPIES = 4, LABELED = 8 };
 
 static bool describe(prepared_call *c, int operand, hki_py_parameter p, bool is_written,
                      hki_py_array *a)
@@ -131,6 +136,7 @@ static int guard_type(prepared_call *c, int operand, hki_py_element e)
 {
     if (HKI_LIKELY(e.kind != 'V')) return 0;
     if (operand == HKI_PY_OUT || !c->work->opaque.bits) c->work->opaque = e;
+    if (c->from->operation == HKI_PY_GATHER_V) return 0;
     if (c->from->operation >= HKI_PY_SEND)
         return c->from->tag == HKI_PY_COLLECTIVE_TAG ? 0 : LABELED;
     c->options.tag = e.hash;
@@ -147,25 +153,24 @@ static bool place_label(hki_py_work *w, hki_py_element e, int access, void *at)
     return hki_py_label_of(e, &label) && memcpy(at, &label, sizeof label);
 }
 
-/* Sets *data to the array's memory, or to a staging buffer if the library cannot use that. */
+/* Sets *data to the array's memory, or to a staging buffer if the library cannot use that. order.c
+ * fills that. */
 static bool locate(prepared_call *c, int operand, const hki_py_array *a, int access, void **data)
 {
     const size_t bytes = hki_py_bytes(a);
     c->bytes += bytes;
-    *data = a->data;
+    hki_py_operand *o = &c->work->operands[operand];
+    *data = o->data = a->data;
+    o->bytes = bytes;
+    o->access = bytes ? access & (READS | WRITES) : 0;
     if (HKI_LIKELY(a->is_dense && !(access & (COPIES | LABELED)))) return true;
     if (!(*data = hki_py_work_stage(c->work, operand, bytes + label_bytes(access))) ||
         (access & LABELED && !place_label(c->work, a->element, access, (char *)*data + bytes)))
         return false;
     if (!bytes) return true;
-    hki_py_operand *o = &c->work->operands[operand];
-    hki_strided_init(&o->staging->array, a->data, a->element.bytes, a->ndim, a->shape, a->strides);
-    if (access & WRITES) o->copy_back_bytes = bytes;
-    if (!(access & READS)) return true;
-    void *thread = hki_py_release_if(bytes > HKI_PY_LARGE_BYTES);
-    hki_strided_copy(&o->staging->array, *data, true);
-    hki_py_acquire(thread);
-    return true;
+    hki_strided_init(&o->staging->array, a->data, a->element.bytes, a->fields, a->ndim, a->shape,
+                     a->strides);
+    return c->work->is_staged = true;
 }
 
 static bool set_input(prepared_call *c, const hki_py_array *in, int access)
@@ -217,7 +222,7 @@ static bool set_number_result(prepared_call *c, const hki_py_array *in, int item
 }
 
 /* The result is `out`, or else new. `in` already has its shape. */
-static bool set_result(prepared_call *c, const hki_py_array *in)
+static bool set_result(prepared_call *c, const hki_py_array *in, int access)
 {
     hki_py_work *w = c->work;
     void *given = hki_py_optional(c->from, P_OUT);
@@ -233,7 +238,7 @@ static bool set_result(prepared_call *c, const hki_py_array *in)
     const bool is_checked = !given && hki_py_bytes(&out) == hki_py_bytes(in);
     const size_t count = hki_py_count(in->element, in->items);
     return (is_checked || check_size(c, P_OUT, &out, in->element, count)) &&
-           locate(c, HKI_PY_OUT, &out, WRITES | guard_type(c, HKI_PY_OUT, in->element),
+           locate(c, HKI_PY_OUT, &out, WRITES | access | guard_type(c, HKI_PY_OUT, in->element),
                   &c->call.recv);
 }
 
@@ -276,6 +281,14 @@ static bool set_residual(prepared_call *c)
 
 /* ---- Operations */
 
+static bool prepare_integers(prepared_call *c, const hki_py_array *in, bool has_result)
+{
+    const bool has_out = has_result && hki_py_optional(c->from, P_OUT);
+    c->work->must_be_exact = has_out && in->form == HKI_PY_INT;
+    return (!has_result || set_result(c, in, has_out ? COPIES : 0)) &&
+           hki_py_integers_prepare(c->work, &c->call, &c->options, &c->operation);
+}
+
 static bool prepare_collective(prepared_call *c)
 {
     const int operation = c->from->operation, rank = c->from->queue->rank;
@@ -300,7 +313,9 @@ static bool prepare_collective(prepared_call *c)
                              : 0) ||
         !reshape(c, &in) || (hki_py_optional(c->from, P_RESIDUAL) && !set_residual(c)))
         return false;
-    if (!in_place && has_result && !set_result(c, &in)) return false;
+    if (reduces && !c->options.residual && hki_py_is_integer_reduction(&in, c->call.op, operation))
+        return prepare_integers(c, &in, has_result);
+    if (!in_place && has_result && !set_result(c, &in, 0)) return false;
     if (operation == HK_ALL_TO_ALL && c->call.send == c->call.recv) /* two views of one array */
         return locate(c, HKI_PY_IN, &in, READS | COPIES, (void **)&c->call.send);
     if (!in_place) return true;
@@ -319,7 +334,7 @@ static bool prepare_broadcast(prepared_call *c)
     const bool is_scalar = form == HKI_PY_NUMPY_SCALAR || form >= HKI_PY_BOOL;
     if (!is_root && !is_scalar) return set_output(c, P_ARRAY);
     if (!describe(c, HKI_PY_IN, P_ARRAY, false, &in) || !set_input(c, &in, 0)) return false;
-    if (!is_root) return set_result(c, &in);
+    if (!is_root) return set_result(c, &in, 0);
     c->call.recv = (void *)c->call.send;
     c->work->result = hki_py_ref(c->from->arguments[P_ARRAY]);
     return true;
@@ -329,7 +344,11 @@ static bool prepare_gather_v(prepared_call *c)
 {
     hki_py_array in;
     if (!describe(c, HKI_PY_IN, P_ARRAY, false, &in) || !set_input(c, &in, 0)) return false;
-    if (c->call.root >= 0 && c->call.root != c->from->queue->rank) return true;
+    /* The types have been compared, and a rank without rows may not know the root's. */
+    c->call.dtype = HK_U8;
+    c->call.count = hki_py_bytes(&in);
+    const bool receives = c->call.root < 0 || c->call.root == c->from->queue->rank;
+    if (!receives) return true;
     size_t *counts = hki_py_work_stage(c->work, HKI_PY_EXTRA,
                                        (size_t)c->from->queue->ranks * sizeof *counts);
     if (!(c->counts = counts)) return false;
@@ -342,13 +361,13 @@ static bool prepare_gather_v(prepared_call *c)
         if (length < 0 || (rows += (size_t)length) > PTRDIFF_MAX)
             return HKI_PY_INVALID(c->from->context,
                                   "rank %d has sent no length: make the same call", r);
-        counts[r] = hki_py_count(in.element, (size_t)length * row_items);
+        counts[r] = (size_t)length * row_items * in.element.bytes;
     }
     if (counts[c->from->queue->rank] != c->call.count)
         return HKI_PY_INVALID(c->from->context, "array has changed its shape during the call");
     in.shape[0] = (ptrdiff_t)rows;
     in.items = rows * row_items;
-    return set_result(c, &in);
+    return set_result(c, &in, 0);
 }
 
 static bool prepare_send(prepared_call *c)
@@ -356,7 +375,8 @@ static bool prepare_send(prepared_call *c)
     hki_py_array in;
     c->work->sends = true;
     return hki_py_read_rank(c->from, P_PEER, 0, &c->call.root) &&
-           describe(c, HKI_PY_IN, P_ARRAY, false, &in) && set_input(c, &in, 0);
+           describe(c, HKI_PY_IN, P_ARRAY, false, &in) &&
+           set_input(c, &in, c->from->copies_input ? COPIES : 0);
 }
 
 static bool prepare_recv(prepared_call *c)
@@ -377,7 +397,7 @@ static bool prepare_sendrecv(prepared_call *c)
         (hki_py_optional(c->from, P_RECV_TAG) &&
          !hki_py_read_int(c->from, P_RECV_TAG, &c->recv_tag)) ||
         !describe(c, HKI_PY_IN, P_ARRAY, false, &in) ||
-        (receives && !(has_out ? set_output(c, P_OUT) : set_result(c, &in))))
+        (receives && !(has_out ? set_output(c, P_OUT) : set_result(c, &in, 0))))
         return false;
     const size_t out_count = c->call.count;
     c->recv_dtype = has_out ? c->call.dtype : in.element.dtype;
@@ -412,7 +432,7 @@ static hk_status receive(prepared_call *c, size_t count, hk_dtype dtype, hk_requ
         o->source = &c->work->source;
     else
         c->work->source = c->source;
-    if (!o->source && !o->tag && !o->timeout_us) o = NULL;
+    if (!o->source && !o->tag && !o->timeout_us && !o->after_count) o = NULL;
     return c->from->operation == HKI_PY_RECV_MAX
                ? hk_recv_max(c->call.recv, count, dtype, c->source, NULL, c->call.comm, o, request)
                : hk_recv(c->call.recv, count, dtype, c->source, c->call.comm, o, request);
@@ -453,7 +473,7 @@ static hk_status run_collective(prepared_call *c)
         w->spins = false; /* the wait that follows need not spin again */
         w->waiter = w->issuer;
     }
-    c->call.operation = (hk_operation)c->from->operation;
+    c->call.operation = (hk_operation)c->operation;
     void *thread = hki_py_release_if(releases);
     hk_status status = hk_run(&c->call);
     if (releases && c->call.request) status = hk_wait_for(&c->call.request, FIRST_WAIT_US);
@@ -467,7 +487,7 @@ static hk_status issue(prepared_call *c)
 {
     hk_call *g = &c->call;
     hk_request **request = &c->work->request;
-    switch (c->from->operation) {
+    switch (c->operation) {
     case HKI_PY_SCAN:
         return hk_scan(g->send, g->recv, g->count, g->dtype, g->op, g->comm, g->options, request);
     case HKI_PY_EXSCAN:
@@ -516,21 +536,54 @@ static bool prepare(prepared_call *c)
     }
 }
 
+static bool begin_and_issue(prepared_call *c)
+{
+    hki_py_work *w = c->work;
+    if (!hki_py_work_begin(w)) return false;
+    w->is_large = c->bytes > HKI_PY_LARGE_BYTES;
+    w->spins = c->from->queue->spins && !w->is_large;
+    const hk_status status = issue(c);
+    c->from->has_issued = !status || status == HK_WAIT_EXPIRED;
+    return hki_py_work_end(w, status);
+}
+
+static bool start(prepared_call *c)
+{
+    if (HKI_LIKELY(!c->work->is_staged && !c->from->queue->has_index)) return begin_and_issue(c);
+    hki_py_after after = {0};
+    bool ok = hki_py_order_prepare(c->work, c->from->context, &after);
+    c->options.after = after.events;
+    c->options.after_count = after.count;
+    if (after.count) c->call.options = &c->options;
+    ok = ok && begin_and_issue(c);
+    if (after.events) hki_py_order_release(&after);
+    return ok;
+}
+
+/* A collective goes on, since the other ranks count on it. */
+static __attribute__((cold)) void interrupt(prepared_call *c)
+{
+    hki_py_work *w = c->work;
+    if (c->operation < HKI_PY_SEND) {
+        w->is_collective = true;
+        w->queue->interrupted++;
+    } else if (hki_py_interrupt_messages(w)) {
+        c->from->has_issued = false;
+    }
+    if (w->is_pending) hki_py_order_leave(w);
+}
+
 static void *run(prepared_call *c)
 {
     hki_py_call *from = c->from;
     hki_py_work *w = c->work;
-    if (!read_options(c) || !prepare(c) || !hki_py_work_begin(w)) return NULL;
-    w->spins = from->queue->spins && c->bytes <= HKI_PY_LARGE_BYTES;
-    const hk_status status = issue(c);
-    from->has_issued = !status || status == HK_WAIT_EXPIRED;
-    if (!hki_py_work_end(w, status)) return NULL;
-    if (!from->blocks && !w->status) return hki_py_ref(hki_py_object(w));
-    void *result = hki_py_work_wait(w);
-    if (HKI_UNLIKELY(w->is_pending) && from->operation < HKI_PY_SEND) {
-        w->is_collective = true;
-        from->queue->interrupted++;
+    if (!read_options(c) || !prepare(c) || !start(c)) return NULL;
+    if (!from->blocks && !w->status) {
+        if (w->is_pending) hki_py_order_leave(w);
+        return hki_py_ref(hki_py_object(w));
     }
+    void *result = hki_py_work_wait(w);
+    if (HKI_UNLIKELY(w->is_pending)) interrupt(c);
     if (!result || (from->operation != HKI_PY_RECV && from->operation != HKI_PY_RECV_MAX))
         return result;
     hki_py.Py_DecRef(result);
@@ -544,6 +597,7 @@ void *hki_py_run(hki_py_call *from)
     prepared_call c; /* zeroing all of it at once compiles to a slow string instruction */
     c.from = from;
     c.work = w;
+    c.operation = from->operation;
     c.call = (hk_call){sizeof c.call, .root = from->peer, .try_now = from->blocks,
                        .comm = from->queue->comm};
     c.options = no_options;

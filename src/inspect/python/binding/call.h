@@ -29,7 +29,7 @@ enum {
     HKI_PY_RECV,
     HKI_PY_RECV_MAX,
     HKI_PY_SENDRECV,
-    HKI_PY_SEND_LIST /* P_ARRAY is a list of (bytes or contiguous memoryview, peer, tag) */
+    HKI_PY_SEND_LIST /* P_ARRAY is a list of (contiguous buffer, peer, tag) */
 };
 
 /* The lowest tags are reserved: this one for collectives, and the next for parts of objects. */
@@ -41,7 +41,8 @@ typedef struct hki_py_rows {
     int64_t count; /* negative: the rank's argument is wrong */
     hki_py_label label;
     uint32_t shape_hash;     /* of the axes after the first */
-    uint32_t ndim, shape[4]; /* the first few of those, for errors */
+    uint32_t ndim, shape[4]; /* the first few of those */
+    uint64_t is_blank;
 } hki_py_rows;
 
 typedef struct hki_py_call {
@@ -50,6 +51,7 @@ typedef struct hki_py_call {
     int operation;
     int peer, tag; /* unless an argument gives them. `peer` is also the root */
     bool blocks;
+    bool copies_input;        /* a later operation of the method overwrites it */
     bool has_issued;          /* so other ranks count on the rest of the call */
     void **error;             /* type, value and traceback: see hki_py_defer_error */
     void *arguments[P_COUNT]; /* borrowed; NULL if absent */

@@ -75,6 +75,16 @@ static bool dump(void *object, pickled_object *p)
     return p->pickle != NULL;
 }
 
+/* Replaces the views of the object's arrays by copies. */
+static bool copy_buffers(const pickled_object *p)
+{
+    for (ptrdiff_t i = 0; i < hki_py.PyList_Size(p->buffers); i++) {
+        void *copy = hki_py.PyByteArray_FromObject(hki_py.PyList_GetItem(p->buffers, i));
+        if (!copy || hki_py.PyList_SetItem(p->buffers, i, copy)) return false;
+    }
+    return true;
+}
+
 static bool fits(const pickled_object *p, ptrdiff_t bytes)
 {
     return !hki_py.PyList_Size(p->buffers) && hki_py.PyBytes_Size(p->pickle) <= bytes;
@@ -113,8 +123,10 @@ static bool add_parts(void **messages, const pickled_object *p, int peer, int ta
     return ok;
 }
 
-/* Writes the header of a collective, and adds any parts as messages to `peer` or ALL_PEERS. */
-static bool pack(const hki_py_call *c, void *object, char *header, void **messages, int peer)
+/* Writes the header of a collective, and adds any parts as messages to `peer` or ALL_PEERS. Unless
+ * `own` is NULL, it gets the pickle. */
+static bool pack(const hki_py_call *c, void *object, char *header, void **messages, int peer,
+                 pickled_object *own)
 {
     pickled_object p = {0};
     bool ok = dump(object, &p);
@@ -127,7 +139,10 @@ static bool pack(const hki_py_call *c, void *object, char *header, void **messag
         for (int r = 0; ok && peer == ALL_PEERS && r < c->queue->ranks; r++)
             ok = r == c->queue->rank || add_parts(messages, &p, r, a.tag);
     }
-    release(&p);
+    if (ok && own)
+        *own = p;
+    else
+        release(&p);
     return ok;
 }
 
@@ -150,9 +165,11 @@ static bool refuse(hki_py_call *c, void *headers, int n, void **messages)
     return true;
 }
 
-static bool pack_one(hki_py_call *c, void *object, void *header, void **messages, int peer)
+static bool pack_one(hki_py_call *c, void *object, void *header, void **messages, int peer,
+                     pickled_object *own)
 {
-    return pack(c, object, header_at(header, 0), messages, peer) || refuse(c, header, 1, messages);
+    return pack(c, object, header_at(header, 0), messages, peer, own) ||
+           refuse(c, header, 1, messages);
 }
 
 /* Returns a bytearray of so many zeroed headers. pickle.loads ignores the padding. */
@@ -215,9 +232,17 @@ static void *load(hki_py_call *c, const pickled_object *p)
                      p->sender, hki_py.PyBytes_AsString(p->refusal));
         return NULL;
     }
-    if (p->buffers) return HKI_PY_HOOK("loads", "OO", p->pickle, p->buffers);
+    if (p->buffers && hki_py.PyList_Size(p->buffers))
+        return HKI_PY_HOOK("loads", "OO", p->pickle, p->buffers);
     return find_pickle() ? hki_py.PyObject_CallFunctionObjArgs(pickle.loads, p->pickle, NULL)
                          : NULL;
+}
+
+/* `own` is empty if the method is about to raise the error of its pickling. */
+static void *load_own(hki_py_call *c, const pickled_object *own)
+{
+    c->has_issued = false;
+    return !own->pickle ? hki_py_ref(hki_py.none) : copy_buffers(own) ? load(c, own) : NULL;
 }
 
 static void *receive_one(hki_py_call *c, int operation, void *header, int peer)
@@ -229,7 +254,7 @@ static void *receive_one(hki_py_call *c, int operation, void *header, int peer)
 }
 
 /* Returns the list of all ranks' objects. `sends` is this rank's Work, or NULL. */
-static void *receive_each(hki_py_call *c, void *headers, void *sends)
+static void *receive_each(hki_py_call *c, void *headers, void *sends, const pickled_object *own)
 {
     const int rank = c->queue->rank, ranks = c->queue->ranks;
     pickled_object *each = hki_alloc_unaligned((size_t)ranks * sizeof *each);
@@ -242,8 +267,7 @@ static void *receive_each(hki_py_call *c, void *headers, void *sends)
     ok = ok && (!sends || hki_py_drop(hki_py_work_wait(hki_py_body(sends))));
     void *list = ok ? hki_py.PyList_New(0) : NULL;
     for (int r = 0; r < ranks; r++) {
-        if (list &&
-            !hki_py_append(list, r == rank ? hki_py_ref(c->arguments[P_OBJ]) : load(c, &each[r])))
+        if (list && !hki_py_append(list, r == rank ? load_own(c, own) : load(c, &each[r])))
             hki_py_clear(&list);
         release(&each[r]);
     }
@@ -268,9 +292,11 @@ void *hki_py_broadcast_object(hki_py_call *c)
     const bool is_root = c->queue->rank == c->peer;
     void *object = c->arguments[P_OBJ] ? c->arguments[P_OBJ] : hki_py.none;
     void *header = new_headers(1), *messages = NULL, *result = NULL;
-    if (header && (!is_root || pack_one(c, object, header, &messages, c->peer)) &&
+    pickled_object own = {0};
+    if (header && (!is_root || pack_one(c, object, header, &messages, c->peer, &own)) &&
         hki_py_transfer(c, HK_BROADCAST, header, NULL, c->peer, 0) && broadcast_parts(c, messages))
-        result = is_root ? hki_py_ref(object) : receive_one(c, HK_BROADCAST, header, c->peer);
+        result = is_root ? load_own(c, &own) : receive_one(c, HK_BROADCAST, header, c->peer);
+    release(&own);
     hki_py.Py_DecRef(messages);
     hki_py.Py_DecRef(header);
     return result;
@@ -292,12 +318,15 @@ void *hki_py_gather_object(hki_py_call *c)
     const bool receives = is_all || is_root;
     void *header = new_headers(1), *headers = receives ? new_headers(c->queue->ranks) : NULL;
     void *messages = NULL, *sends = NULL, *result = NULL;
+    pickled_object own = {0};
     if (header && (headers || !receives) &&
-        (is_root ||
-         pack_one(c, c->arguments[P_OBJ], header, &messages, is_all ? ALL_PEERS : c->peer)) &&
+        (is_root ? dump(c->arguments[P_OBJ], &own) || hki_py_defer_error(c)
+                 : pack_one(c, c->arguments[P_OBJ], header, &messages, is_all ? ALL_PEERS : c->peer,
+                            &own)) &&
         hki_py_transfer(c, c->operation, header, headers, c->peer, 0) &&
         (!messages || (sends = send_list(c, messages, !receives))))
-        result = receives ? receive_each(c, headers, sends) : hki_py_ref(hki_py.none);
+        result = receives ? receive_each(c, headers, sends, &own) : hki_py_ref(hki_py.none);
+    release(&own);
     hki_py.Py_DecRef(sends);
     hki_py.Py_DecRef(messages);
     hki_py.Py_DecRef(headers);
@@ -305,20 +334,25 @@ void *hki_py_gather_object(hki_py_call *c)
     return result;
 }
 
-void *hki_py_scatter_entries(hki_py_call *c, void *tuple)
+void *hki_py_scatter_entries(hki_py_call *c, void *tuple, bool copies)
 {
     const bool is_root = c->queue->rank == c->peer;
     void *header = new_headers(1), *headers = is_root ? new_headers(c->queue->ranks) : NULL;
     void *messages = NULL, *result = NULL;
     bool ok = header && (headers || !is_root), is_packed = !is_root || tuple;
-    for (int r = 0; ok && tuple && is_packed && r < c->queue->ranks; r++)
-        is_packed = r == c->peer ||
-                    pack(c, hki_py.PyTuple_GetItem(tuple, r), header_at(headers, r), &messages, r);
+    pickled_object own = {0};
+    for (int r = 0; ok && tuple && is_packed && r < c->queue->ranks; r++) {
+        void *entry = hki_py.PyTuple_GetItem(tuple, r);
+        is_packed = r == c->peer ? !copies || dump(entry, &own)
+                                 : pack(c, entry, header_at(headers, r), &messages, r, NULL);
+    }
     ok = ok && (is_packed || refuse(c, headers, c->queue->ranks, &messages));
     if (ok && hki_py_transfer(c, HK_SCATTER, headers, header, c->peer, 0) &&
         (!messages || hki_py_drop(send_list(c, messages, true))))
-        result = tuple && is_packed ? hki_py_ref(hki_py.PyTuple_GetItem(tuple, c->peer))
-                                    : receive_one(c, HKI_PY_RECV, header, c->peer);
+        result = !tuple || !is_packed ? receive_one(c, HKI_PY_RECV, header, c->peer)
+                 : copies             ? load_own(c, &own)
+                                      : hki_py_ref(hki_py.PyTuple_GetItem(tuple, c->peer));
+    release(&own);
     hki_py.Py_DecRef(messages);
     hki_py.Py_DecRef(headers);
     hki_py.Py_DecRef(header);
@@ -329,7 +363,7 @@ void *hki_py_scatter_object(hki_py_call *c)
 {
     if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
     void *tuple = c->queue->rank == c->peer ? hki_py_read_entries(c, P_OBJECTS) : NULL;
-    void *result = hki_py_scatter_entries(c, tuple);
+    void *result = hki_py_scatter_entries(c, tuple, true);
     hki_py.Py_DecRef(tuple);
     return result;
 }
@@ -356,7 +390,8 @@ void *hki_py_send_object(hki_py_call *c)
 {
     pickled_object p = {0};
     const bool ok = hki_py_read_rank(c, P_PEER, 0, &c->peer) &&
-                    hki_py_read_int(c, P_TAG, &c->tag) && dump(c->arguments[P_OBJ], &p);
+                    hki_py_read_int(c, P_TAG, &c->tag) && dump(c->arguments[P_OBJ], &p) &&
+                    (c->blocks || copy_buffers(&p));
     void *result = ok ? send_pickled(c, &p) : NULL;
     release(&p);
     return result;

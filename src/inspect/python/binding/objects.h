@@ -4,8 +4,9 @@
  *
  * The first message is a header. A small pickle is the header itself. Otherwise the header
  * announces the parts that follow: the pickle, the lengths of its out-of-band buffers, and those
- * buffers, which are sent from where they are. A rank's own object is returned as it is. In a
- * collective, a rank that cannot send its object sends the text of its exception as the header. */
+ * buffers, which a blocking call sends from where they are. A rank gets a copy of its own object
+ * too. In a collective, a rank that cannot send its object sends the text of its exception as the
+ * header. */
 #ifndef HKI_BINDING_OBJECTS_H
 #define HKI_BINDING_OBJECTS_H
 
@@ -16,8 +17,8 @@ void *hki_py_broadcast_object(hki_py_call *);
 void *hki_py_gather_object(hki_py_call *);
 void *hki_py_scatter_object(hki_py_call *);
 /* The same as a part of a call, whose `peer` is the root. Only that passes a tuple, or
- * NULL with an exception set. */
-void *hki_py_scatter_entries(hki_py_call *, void *tuple);
+ * NULL with an exception set. Without `copies`, it gets its own entry as it is. */
+void *hki_py_scatter_entries(hki_py_call *, void *tuple, bool copies);
 void *hki_py_send_object(hki_py_call *);
 void *hki_py_recv_object(hki_py_call *);
 

@@ -22,7 +22,9 @@ static bool read_rows(const hki_py_call *c, void *object, const char *name, hki_
 {
     hki_py_array a;
     if (!inspect(c, object, name, &a)) return false;
-    *rows = (hki_py_rows){.count = a.shape[0], .ndim = (uint32_t)a.ndim - 1};
+    *rows = (hki_py_rows){.count = a.shape[0],
+                          .ndim = (uint32_t)a.ndim - 1,
+                          .is_blank = a.ndim == 1 && !a.items};
     for (uint32_t i = 0; i < rows->ndim; i++) {
         rows->shape_hash = (uint32_t)hki_mix(rows->shape_hash + 1ULL, (uint64_t)a.shape[i + 1]);
         if (i < HKI_COUNT(rows->shape)) rows->shape[i] = (uint32_t)a.shape[i + 1];
@@ -53,6 +55,28 @@ static bool are_alike(const hki_py_rows *a, const hki_py_rows *b)
     return a->label.element.bits == b->label.element.bits && a->shape_hash == b->shape_hash;
 }
 
+/* numpy.array([]) has no rows, and cannot tell their type or shape. It goes with any. */
+static bool is_blank(const hki_py_rows *rows) { return rows->is_blank; }
+
+/* Returns the index of the first entry that is not blank, or else 0. */
+static int first_typed(const hki_py_rows *each, int n)
+{
+    int i = 0;
+    while (i < n && is_blank(&each[i]))
+        i++;
+    return i % n;
+}
+
+/* Returns an array without rows that has the type and shape of another rank's. */
+static void *empty_like(const hki_py_call *c, const hki_py_rows *rows, void *blank)
+{
+    char name[sizeof rows->label.name + 1] = "";
+    memcpy(name, rows->label.name, sizeof rows->label.name);
+    return HKI_PY_HOOK("without_rows", "isOLyI(IIII)", c->context.rank, c->context.call, blank,
+                       rows->label.element.bits, name, rows->ndim, rows->shape[0], rows->shape[1],
+                       rows->shape[2], rows->shape[3]);
+}
+
 /* Writes "f64[n, 2, 3]". */
 static const char *rows_text(const hki_py_rows *rows, char text[TEXT_BYTES])
 {
@@ -64,10 +88,12 @@ static const char *rows_text(const hki_py_rows *rows, char text[TEXT_BYTES])
     return text;
 }
 
-/* Compares each rank's rows with this rank's. `is_shared`: all ranks come to the same verdict. */
+/* Compares the ranks' rows. `is_shared`: all ranks come to the same verdict. */
 static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
 {
-    const hki_py_rows *own = &each[c->queue->rank];
+    const int rank = c->queue->rank;
+    const int model = is_blank(&each[rank]) ? first_typed(each, c->queue->ranks) : rank;
+    const hki_py_rows *own = &each[model];
     int refusals = 0, first = 0;
     for (int r = 0; r < c->queue->ranks; r++)
         if (each[r].count < 0 && !refusals++) first = r;
@@ -77,16 +103,26 @@ static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
                               first);
     }
     for (int r = 0; r < c->queue->ranks; r++) {
-        if (are_alike(&each[r], own)) continue;
-        char ours[TEXT_BYTES], theirs[TEXT_BYTES];
+        if (are_alike(&each[r], own) || is_blank(&each[r])) continue;
+        char ours[TEXT_BYTES], theirs[TEXT_BYTES], who[24] = "this rank";
+        if (model != rank) snprintf(who, sizeof who, "rank %d", model);
         hki_py_raise(hki_py_state.mismatch, c->context,
-                     "this rank passes %s, but rank %d passes %s: use the same dtype, and the same "
+                     "%s passes %s, but rank %d passes %s: use the same dtype, and the same "
                      "shape after the first axis",
-                     rows_text(own, ours), r, rows_text(&each[r], theirs));
+                     who, rows_text(own, ours), r, rows_text(&each[r], theirs));
         c->has_issued = !is_shared;
         return false;
     }
     return true;
+}
+
+/* Returns an array with the type and shape that the ranks have agreed on: this one, unless blank.
+ */
+static void *typed(const hki_py_call *c, void *array, const hki_py_rows *each)
+{
+    const hki_py_rows *model = &each[first_typed(each, c->queue->ranks)];
+    return are_alike(&each[c->queue->rank], model) ? hki_py_ref(array)
+                                                   : empty_like(c, model, array);
 }
 
 void *hki_py_gather_v(hki_py_call *c)
@@ -100,10 +136,13 @@ void *hki_py_gather_v(hki_py_call *c)
          refuse(c, rows_in(own), 1)) &&
         hki_py_transfer(c, c->operation, own, each, is_all ? 0 : c->peer, 0) &&
         (!receives || check_rows(c, rows_in(each), is_all))) {
-        hki_py_call step = hki_py_step(c, HKI_PY_GATHER_V, c->arguments[P_ARRAY], c->peer, 0);
+        void *array = receives ? typed(c, c->arguments[P_ARRAY], rows_in(each))
+                               : hki_py_ref(c->arguments[P_ARRAY]);
+        hki_py_call step = hki_py_step(c, HKI_PY_GATHER_V, array, c->peer, 0);
         step.arguments[P_OUT] = c->arguments[P_OUT];
         step.arguments[P_OBJECTS] = each;
-        result = *c->error ? hki_py_ref(hki_py.none) : hki_py_run_step(c, &step);
+        result = *c->error ? hki_py_ref(hki_py.none) : array ? hki_py_run_step(c, &step) : NULL;
+        hki_py.Py_DecRef(array);
     }
     hki_py.Py_DecRef(each);
     hki_py.Py_DecRef(own);
@@ -111,21 +150,31 @@ void *hki_py_gather_v(hki_py_call *c)
 }
 
 /* Adds a send or receive to the list of works. Separate messages need no packing. */
-static bool post(hki_py_call *c, void *works, int operation, void *array, int peer)
+static bool post(hki_py_call *c, void *works, int operation, void *array, int peer, bool copies)
 {
     hki_py_call step = hki_py_step(c, operation, array, peer, HKI_PY_COLLECTIVE_TAG);
+    step.copies_input = copies;
     step.blocks = false;
     return hki_py_append(works, hki_py_run_step(c, &step));
 }
 
-/* Sends one entry to each rank, and waits for these and the earlier works. */
-static bool send_and_wait(hki_py_call *c, void *works, void *tuple)
+/* Sends one entry to each rank, except those that `each` shows to have no rows. It may be NULL. */
+static bool post_sends(hki_py_call *c, void *works, void *tuple, const hki_py_rows *each,
+                       bool copies_own)
 {
     const int rank = c->queue->rank, ranks = c->queue->ranks;
     for (int i = 1; i <= ranks; i++) {
         const int peer = (rank + i) % ranks;
-        if (!post(c, works, HKI_PY_SEND, hki_py.PyTuple_GetItem(tuple, peer), peer)) return false;
+        if ((!each || each[peer].count) &&
+            !post(c, works, HKI_PY_SEND, hki_py.PyTuple_GetItem(tuple, peer), peer,
+                  copies_own && peer == rank))
+            return false;
     }
+    return true;
+}
+
+static bool wait_for_all(void *works)
+{
     for (ptrdiff_t i = 0; i < hki_py.PyList_Size(works); i++)
         if (!hki_py_drop(hki_py_work_wait(hki_py_body(hki_py.PyList_GetItem(works, i)))))
             return false;
@@ -205,7 +254,7 @@ static void *scatter_shapes(hki_py_call *c, void *parts)
         void *one = specify(c, hki_py.PyTuple_GetItem(parts, r));
         if (!one || hki_py.PyTuple_SetItem(all, r, one)) hki_py_clear(&all);
     }
-    void *own = hki_py_scatter_entries(c, all), *out = hki_py_optional(c, P_OUT);
+    void *own = hki_py_scatter_entries(c, all, false), *out = hki_py_optional(c, P_OUT);
     c->has_issued |= own != NULL;
     out = !own ? NULL : out ? check_output(c, out, own) : allocate(own);
     hki_py.Py_DecRef(own);
@@ -213,13 +262,36 @@ static void *scatter_shapes(hki_py_call *c, void *parts)
     return out;
 }
 
+static bool describe_memory(const hki_py_call *c, void *object, hki_strided *memory)
+{
+    hki_py_array a;
+    hki_py_owner owner = {0};
+    const bool ok = hki_py_describe(&a, &owner, object, false, c->context, "out");
+    hki_py_owner_release(&owner);
+    if (ok)
+        hki_strided_init(memory, a.data, a.items ? a.element.bytes : 0, NULL, a.items ? a.ndim : 0,
+                         a.shape, a.strides);
+    return ok;
+}
+
+/* The root's receive comes last, so it waits for the sends whose data it overwrites. The send to
+ * itself cannot be one of those. */
+static bool scatter_parts(hki_py_call *c, void *works, void *parts, void *out)
+{
+    hki_strided own, output;
+    const bool is_given = hki_py_optional(c, P_OUT);
+    return (!is_given || (describe_memory(c, hki_py.PyTuple_GetItem(parts, c->peer), &own) &&
+                          describe_memory(c, out, &output))) &&
+           post_sends(c, works, parts, NULL, is_given && hki_strided_overlap(&own, &output)) &&
+           post(c, works, HKI_PY_RECV, out, c->peer, false) && wait_for_all(works);
+}
+
 void *hki_py_scatter_v(hki_py_call *c)
 {
     if (!hki_py_read_rank(c, P_ROOT, 0, &c->peer)) return NULL;
     void *parts = c->queue->rank == c->peer ? split(c) : NULL;
     void *out = scatter_shapes(c, parts), *works = out && parts ? hki_py.PyList_New(0) : NULL;
-    const bool ok = parts ? works && post(c, works, HKI_PY_RECV, out, c->peer) &&
-                                send_and_wait(c, works, parts)
+    const bool ok = parts ? works && scatter_parts(c, works, parts, out)
                           : out && hki_py_transfer(c, HKI_PY_RECV, out, NULL, c->peer,
                                                    HKI_PY_COLLECTIVE_TAG);
     if (!ok) hki_py_clear(&out);
@@ -228,49 +300,62 @@ void *hki_py_scatter_v(hki_py_call *c)
     return out;
 }
 
-static bool read_entries(const hki_py_call *c, void *parts, hki_py_rows *each)
+/* Blank entries get the type of the others, so that all ranks come to the same verdict. */
+static bool read_entries(const hki_py_call *c, void *parts, hki_py_rows *each, int *model)
 {
-    for (int r = 0; r < c->queue->ranks; r++) {
-        char first[TEXT_BYTES], other[TEXT_BYTES];
+    for (int r = 0; r < c->queue->ranks; r++)
         if (!read_rows(c, hki_py.PyTuple_GetItem(parts, r), "an entry of arrays", &each[r]))
             return false;
-        if (!are_alike(each, &each[r]))
+    const hki_py_rows *rows = &each[ *model = first_typed(each, c->queue->ranks)];
+    for (int r = 0; r < c->queue->ranks; r++) {
+        char first[TEXT_BYTES], other[TEXT_BYTES];
+        if (is_blank(&each[r])) {
+            each[r] = *rows;
+            each[r].count = 0;
+        }
+        if (!are_alike(rows, &each[r]))
             return HKI_PY_INVALID(c->context,
-                                  "arrays[0] is %s, but arrays[%d] is %s: use the same dtype, and "
+                                  "arrays[%d] is %s, but arrays[%d] is %s: use the same dtype, and "
                                   "the same shape after the first axis",
-                                  rows_text(each, first), r, rows_text(&each[r], other));
+                                  *model, rows_text(rows, first), r, rows_text(&each[r], other));
     }
     return true;
 }
 
-/* Returns a bytearray of the hki_py_rows from each rank. NULL parts: an exception is set. */
-static void *exchange_lengths(hki_py_call *c, void *parts)
+/* Posts the receives of an all_to_all_v, and returns the list of their arrays. */
+static void *post_receives(hki_py_call *c, void *works, void *entry, const hki_py_rows *each)
 {
-    void *each = new_rows(c->queue->ranks);
-    if (each && !(((parts && read_entries(c, parts, rows_in(each))) ||
-                   refuse(c, rows_in(each), c->queue->ranks)) &&
-                  hki_py_transfer(c, HK_ALL_TO_ALL, each, each, 0, 0) &&
-                  check_rows(c, rows_in(each), true)))
-        hki_py_clear(&each);
-    return each;
+    void *model = typed(c, entry, each);
+    hki_py_array like;
+    void *outs = model && inspect(c, model, "an entry of arrays", &like) ? hki_py.PyList_New(0)
+                                                                         : NULL;
+    for (int r = 0; outs && r < c->queue->ranks; r++) {
+        like.shape[0] = each[r].count;
+        if (!hki_py_append(outs, hki_py_empty(&like, model)) ||
+            (each[r].count &&
+             !post(c, works, HKI_PY_RECV, hki_py.PyList_GetItem(outs, r), r, false)))
+            hki_py_clear(&outs);
+    }
+    hki_py.Py_DecRef(model);
+    return outs;
 }
 
 void *hki_py_all_to_all_v(hki_py_call *c)
 {
-    void *parts = hki_py_read_entries(c, P_ARRAYS);
-    void *lengths = exchange_lengths(c, parts);
-    void *outs = lengths ? hki_py.PyList_New(0) : NULL, *works = outs ? hki_py.PyList_New(0) : NULL;
-    void *own = works ? hki_py.PyTuple_GetItem(parts, c->queue->rank) : NULL;
-    hki_py_array like;
-    bool ok = own && inspect(c, own, "an entry of arrays", &like);
-    for (int r = 0; ok && r < c->queue->ranks; r++) {
-        like.shape[0] = rows_in(lengths)[r].count;
-        ok = hki_py_append(outs, hki_py_empty(&like, own)) &&
-             post(c, works, HKI_PY_RECV, hki_py.PyList_GetItem(outs, r), r);
-    }
-    if (!ok || !send_and_wait(c, works, parts)) hki_py_clear(&outs);
+    void *parts = hki_py_read_entries(c, P_ARRAYS), *sent = new_rows(c->queue->ranks);
+    void *received = sent ? new_rows(c->queue->ranks) : NULL, *works = NULL, *outs = NULL;
+    int model = 0;
+    if (received &&
+        ((parts && read_entries(c, parts, rows_in(sent), &model)) ||
+         refuse(c, rows_in(sent), c->queue->ranks)) &&
+        hki_py_transfer(c, HK_ALL_TO_ALL, sent, received, 0, 0) &&
+        check_rows(c, rows_in(received), true) && (works = hki_py.PyList_New(0)))
+        outs = post_receives(c, works, hki_py.PyTuple_GetItem(parts, model), rows_in(received));
+    if (outs && !(post_sends(c, works, parts, rows_in(sent), false) && wait_for_all(works)))
+        hki_py_clear(&outs);
     hki_py.Py_DecRef(works);
-    hki_py.Py_DecRef(lengths);
+    hki_py.Py_DecRef(received);
+    hki_py.Py_DecRef(sent);
     hki_py.Py_DecRef(parts);
     return outs;
 }

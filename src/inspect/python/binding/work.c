@@ -3,6 +3,9 @@
 
 #include "comm/comm.h"
 #include "inspect/python/binding/call_site.h"
+#include "inspect/python/binding/integers.h"
+#include "inspect/python/binding/order.h"
+#include "inspect/python/binding/staging.h"
 #include "os/os.h"
 
 #define SLICE_US 200000      /* signals are handled in between */
@@ -17,37 +20,16 @@ static void *work_type, *queue_type;
 
 /* ---- Buffers */
 
-void *hki_py_work_stage(hki_py_work *w, int operand, size_t bytes)
-{
-    hki_py_staging **best = NULL, *s;
-    for (hki_py_staging **at = &w->queue->stagings; *at; at = &(*at)->next) {
-        const size_t has = (*at)->capacity, other = best ? (*best)->capacity : 0;
-        if (!best || (other < bytes ? has > other : has >= bytes && has < other)) best = at;
-        if (has == bytes) break;
-    }
-    if ((s = best ? *best : NULL)) *best = s->next;
-    if (!s || s->capacity < bytes) {
-        hki_free(s);
-        if (!(s = hki_alloc_unset(sizeof *s + bytes))) return hki_py.PyErr_NoMemory();
-        s->capacity = bytes;
-    }
-    w->operands[operand].staging = s;
-    return s->data;
-}
-
 static void release_operands(hki_py_work *w)
 {
     for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++) {
-        if (o->staging && w->queue->is_open) {
-            o->staging->next = w->queue->stagings;
-            w->queue->stagings = o->staging;
-        } else if (o->staging) {
-            hki_free(o->staging);
-        }
+        if (HKI_UNLIKELY(o->indexed_for != NULL)) hki_py_order_forget(w, o);
+        if (o->staging) hki_py_staging_release(w->queue, o->staging);
         o->staging = NULL;
-        o->copy_back_bytes = 0;
-        hki_py_owner_release(&o->owner);
+        o->access = 0;
     }
+    for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++)
+        hki_py_owner_release(&o->owner); /* may run code that makes calls */
 }
 
 static void *scalar_result(hki_py_work *w)
@@ -58,6 +40,7 @@ static void *scalar_result(hki_py_work *w)
         hki_py.Py_DecRef(index);
         return scalar;
     }
+    if (w->integers.result) return hki_py_integers_result(w);
     if (!w->result_items) return hki_py_number(w->result_form, &out->owner.scalar);
     const size_t bytes = w->result_form == HKI_PY_BOOL ? 1
                                                        : 8 << (w->result_form == HKI_PY_COMPLEX);
@@ -71,11 +54,15 @@ static void *scalar_result(hki_py_work *w)
 
 static bool deliver(hki_py_work *w)
 {
-    for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++) {
-        if (HKI_LIKELY(!o->copy_back_bytes)) continue;
-        void *thread = hki_py_release_if(o->copy_back_bytes > HKI_PY_LARGE_BYTES);
-        hki_strided_copy(&o->staging->array, o->staging->data, false);
+    if (w->is_staged || w->integers.result) {
+        void *thread = hki_py_release_if(w->is_large && !w->is_copied_back);
+        hki_py_order_copy_back(w);
         hki_py_acquire(thread);
+    }
+    if (HKI_UNLIKELY(w->must_be_exact) && !hki_py_integers_store(w)) {
+        w->status = HK_INVALID;
+        w->failure = HKI_PY_HOOK("inexact_output", "iN", w->queue->rank, hki_py_integers_result(w));
+        return w->failure != NULL;
     }
     if (w->source >= 0 && !(w->source_object = hki_py.PyLong_FromLongLong(w->source))) return false;
     if (!w->result_form) return true;
@@ -107,6 +94,8 @@ static void set_claim(hki_py_work *w, uint32_t claim)
     if (HKI_UNLIKELY(wakes && claim != CONTENDED)) hki_futex_wake(&w->claim, true);
 }
 
+void hki_py_work_claim(hki_py_work *w) { set_claim(w, CLAIMED); }
+
 static bool describe_failure(hki_py_work *w)
 {
     void *error = ASK_HANDLE(w, "failure", "i", w->status);
@@ -116,9 +105,9 @@ static bool describe_failure(hki_py_work *w)
 /* A wrong type breaks the communicator, as it does for the types that the library knows. */
 static bool deliver_labeled(hki_py_work *w)
 {
+    if (hki_py_has_expected_label(w)) return deliver(w);
     hki_py_label sent;
     memcpy(&sent, w->label, sizeof sent);
-    if (sent.element.bits == w->opaque.bits) return deliver(w);
     sent.name[sizeof sent.name - 1] = 0;
     hk_comm_abort(w->queue->comm);
     w->status = HK_MISMATCH;
@@ -138,6 +127,7 @@ bool hki_py_work_end(hki_py_work *w, hk_status status)
     w->queue->interrupted -= w->is_collective;
     w->is_pending = false;
     detach(w->queue, w);
+    w->queue->has_index &= w->queue->first != NULL;
     set_claim(w, UNCLAIMED);
     release_operands(w);
     hki_py.Py_DecRef(hki_py_object(w)); /* the caller has another reference */
@@ -165,16 +155,36 @@ static bool is_over(const hki_py_work *w)
     return is;
 }
 
-/* Releases the buffers of finished works, in amortized constant time. The first unfinished one
- * moves to the back, so that it cannot hold on to all later ones. */
+/* Moves finished works to the front, and returns whether one is there. Call number n looks at the
+ * oldest work, and at those of the last 2^(k + 1) calls, where 2^k divides n. So a work is found
+ * before its age has doubled, and standing receives cost next to nothing. */
+static bool gather_finished(hki_py_queue *q)
+{
+    if (!is_usable(q->first)) return false;
+    const uint64_t age = 2 * (q->calls & -q->calls);
+    hki_lock *lock = &q->comm->engine->lock;
+    hki_lock_take(lock);
+    const hki_py_work *oldest = q->first;
+    for (hki_py_work *w = q->last, *previous; w != oldest && q->calls - w->number <= age;
+         w = previous) {
+        previous = w->previous;
+        if (w->claim || !hki_task_over(w->request)) continue;
+        detach(q, w);
+        w->previous = NULL;
+        w->next = q->first;
+        w->next->previous = q->first = w;
+    }
+    const bool has_any = !q->first->claim && hki_task_over(q->first->request);
+    hki_lock_give(lock);
+    return has_any;
+}
+
+/* Releases the buffers of finished works. */
 static bool sweep(hki_py_queue *q)
 {
-    for (hki_py_work *w; (w = q->first);) {
-        if (!is_over(w)) {
-            detach(q, w);
-            append(q, w);
-            break;
-        }
+    for (bool is_next_over = gather_finished(q); is_next_over;
+         is_next_over = q->first && is_over(q->first)) {
+        hki_py_work *w = q->first;
         w->is_shared = true;
         void *object = hki_py_ref(hki_py_object(w));
         const bool is_settled = poll_work(w);
@@ -186,6 +196,7 @@ static bool sweep(hki_py_queue *q)
 
 hki_py_work *hki_py_work_get(hki_py_queue *q, bool blocks)
 {
+    q->calls++;
     if (q->first && !sweep(q)) return NULL;
     hki_py_work *w = blocks ? q->spare : NULL;
     if (w) {
@@ -221,7 +232,9 @@ void hki_py_work_put(hki_py_work *w)
         w->opaque.bits = 0;
         w->label = NULL;
         w->issuer = 0;
-        w->sends = w->is_collective = false;
+        w->integers.result = NULL;
+        w->deferred = 0;
+        w->sends = w->is_collective = w->is_staged = w->must_be_exact = w->is_copied_back = false;
         if (!q->spare) return (void)(q->spare = w);
     }
     hki_py.Py_DecRef(hki_py_object(w));
@@ -243,7 +256,8 @@ bool hki_py_work_begin(hki_py_work *w)
     }
     hki_py.Py_IncRef(hki_py_object(w));
     append(q, w);
-    w->is_pending = true;
+    w->is_pending = w->is_in_call = true;
+    w->number = q->calls;
     w->issuer = hki_py.PyThread_get_thread_ident();
     set_claim(w, CLAIMED);
     return true;
@@ -541,6 +555,9 @@ void *hki_py_queue_new(void *module, void *arguments)
         q.ranks = hk_comm_ranks(q.comm);
         /* With more ranks than CPUs, it would take a time slice of another rank. */
         q.spins = q.ranks == 1 || !q.comm->routes.shape.oversubscribed;
+        hki_lock_take(&q.comm->engine->lock);
+        q.comm->tasks.flags |= HK_TOOL_OWN_EVENTS; /* see order.h */
+        hki_lock_give(&q.comm->engine->lock);
     }
     hki_py_forget_call_site();
     void *object = hki_py.PyType_GenericAlloc(queue_type, 0);
@@ -566,11 +583,22 @@ static void *queue_record_call_site(void *self, void *unused)
     return hki_py_record_call_site(q->comm, &q->is_open) ? hki_py_ref(hki_py.none) : NULL;
 }
 
+/* Returns how many operations have succeeded, whoever issued them. */
+static void *queue_completed(void *self, void *unused)
+{
+    HKI_PY_GUARD;
+    const hki_py_queue *q = hki_py_body(self);
+    if (!q->is_open || hki_comm_usable(q->comm)) return hki_py.PyLong_FromLongLong(0);
+    hki_lock_take(&q->comm->engine->lock);
+    const uint64_t count = q->comm->tasks.operations;
+    hki_lock_give(&q->comm->engine->lock);
+    return hki_py.PyLong_FromLongLong((long long)count);
+}
+
 static void close_queue(hki_py_queue *q)
 {
     q->is_open = false;
-    for (hki_py_staging *s; (s = q->stagings); hki_free(s))
-        q->stagings = s->next;
+    hki_py_staging_free_idle(q);
 }
 
 static void *queue_close(void *self, void *unused)
@@ -611,6 +639,7 @@ bool hki_py_work_init(void)
     static const hki_py_method queue_methods[] = {
         {"pending", queue_pending, HKI_METH_NOARGS, NULL},
         {"record_call_site", queue_record_call_site, HKI_METH_NOARGS, NULL},
+        {"completed", queue_completed, HKI_METH_NOARGS, NULL},
         {"close", queue_close, HKI_METH_NOARGS, NULL},
         {0}};
     static hki_py_member queue_members[] = {MEMBER("spins", HKI_T_BOOL, hki_py_queue, spins), {0}};

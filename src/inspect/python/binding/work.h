@@ -9,22 +9,36 @@
 #define HKI_BINDING_WORK_H
 
 #include "inspect/python/binding/array.h"
+#include "task/tree.h"
 
 /* Contiguous memory that stands in for an array. */
 typedef struct hki_py_staging {
-    struct hki_py_staging *next;
     size_t capacity;
     hki_strided array;
     _Alignas(HKI_LINE) uint8_t data[];
 } hki_py_staging;
 
+enum { HKI_PY_READS = 1, HKI_PY_WRITES = 2 };
+
 typedef struct hki_py_operand {
     hki_py_owner owner;
     hki_py_staging *staging;
-    size_t copy_back_bytes; /* from the staging buffer, after a success */
+    void *data;
+    size_t bytes;
+    int access;                      /* what the work has yet to do with the program's memory */
+    struct hki_py_work *indexed_for; /* NULL unless `node` is in the queue's index */
+    hki_tree_node node;
 } hki_py_operand;
 
+/* See integers.h. */
+typedef struct hki_py_integers {
+    int64_t *result; /* NULL: it is another call, or this rank has no result */
+    hk_redop op;
+    int ranks; /* whose values count */
+} hki_py_integers;
+
 enum { HKI_PY_IN, HKI_PY_OUT, HKI_PY_EXTRA, HKI_PY_OPERANDS };
+enum { HKI_PY_IDLE_STAGINGS = 2 * HKI_PY_OPERANDS };
 
 typedef struct hki_py_queue {
     hk_comm *comm;
@@ -34,8 +48,12 @@ typedef struct hki_py_queue {
     bool spins;           /* a short wait keeps the GIL, which can take 5 ms to get back */
     uint32_t interrupted; /* pending collectives whose blocking call has raised */
     struct hki_py_work *first, *last;
-    struct hki_py_work *spare; /* for the next blocking call */
-    hki_py_staging *stagings;  /* unused ones */
+    struct hki_py_work *spare;                      /* for the next blocking call */
+    hki_py_staging *stagings[HKI_PY_IDLE_STAGINGS]; /* small unused ones, or NULL */
+    uint64_t calls;
+    hki_tree_node *index; /* of the pending works' memory: see order.c */
+    uint64_t indexed;
+    bool has_index;
 } hki_py_queue;
 
 typedef struct hki_py_work {
@@ -49,15 +67,27 @@ typedef struct hki_py_work {
     const void *label;       /* the sender's hki_py_label, unaligned; NULL if none is expected */
     hki_py_form result_form; /* of a scalar result, which is built at the end */
     int result_items;        /* not 0: it is a list of so many */
+    hki_py_integers integers;
+    uint64_t number;   /* among the queue's calls */
+    unsigned deferred; /* a bit for each operand that is staged only when the call starts */
     _Atomic uint32_t claim;
     unsigned long issuer, waiter; /* this line and the next: see _pending.Call */
     bool sends, is_collective;
-    bool is_pending;
+    bool is_staged, is_large;
+    bool must_be_exact; /* the result of Python integers goes into an array */
+    bool is_pending, is_in_call, is_copied_back;
     bool spins;       /* see hki_py_queue */
     bool is_shared;   /* others may refer to it, so it cannot become the spare */
     bool is_returned; /* by a wait */
     hki_py_operand operands[HKI_PY_OPERANDS];
 } hki_py_work;
+
+static inline bool hki_py_has_expected_label(const hki_py_work *w)
+{
+    hki_py_element sent = w->opaque;
+    if (w->label) memcpy(&sent, w->label, sizeof sent);
+    return sent.bits == w->opaque.bits;
+}
 
 /* Creates both types. */
 bool hki_py_work_init(void);
@@ -67,11 +97,10 @@ void *hki_py_queue_new(void *module, void *arguments);
 /* Returns a new reference, for hki_py_work_put. */
 hki_py_work *hki_py_work_get(hki_py_queue *, bool blocks);
 void hki_py_work_put(hki_py_work *);
-/* Returns the operand's staging buffer, which it has until the work is settled. */
-void *hki_py_work_stage(hki_py_work *, int operand, size_t bytes);
 
 /* Makes the work pending and claimed, unless the communicator is closed. */
 bool hki_py_work_begin(hki_py_work *);
+void hki_py_work_claim(hki_py_work *);
 /* Drops the claim after a call of the library. Settles the work if it has no request. */
 bool hki_py_work_end(hki_py_work *, hk_status);
 /* Returns the result, or raises the failure. Ctrl-C leaves the work pending. */
