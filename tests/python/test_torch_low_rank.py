@@ -175,19 +175,118 @@ def matrices():
     return [thing for thing in gc.get_objects() if type(thing) is _power_sgd.Matrix]
 
 
-def test_an_embedding_gets_only_its_changed_rows(tmp_path: Path):
+class Lookup(nn.Module):
+    def __init__(self, kind, rows, width):
+        super().__init__()
+        self.kind, self.embedding = kind, nn.Embedding(rows, width)
+        if kind == "parameter":
+            self.table, self.embedding = self.embedding.weight, None
+        elif kind == "tied":
+            self.head = nn.Linear(width, rows, bias=False)
+            self.head.weight = self.embedding.weight
+
+    def forward(self, tokens):
+        return self.table[tokens] if self.kind == "parameter" else self.embedding(tokens)
+
+
+def test_a_table_sends_its_changed_rows(tmp_path: Path):
     def body(rank):
         torch.manual_seed(0)
-        model = DDP(nn.Embedding(4000, 128))  # the factor has the size of 500 rows
-        unseen = torch.randperm(4000)
-        for count, is_whole in (200, True), (0, True), (600, False), (200, True):
-            tokens, unseen = unseen[: 2 * count], unseen[2 * count :]
-            given = torch.randn(2 * count, 128)
-            model.zero_grad()
-            model(tokens[rank::2]).backward(given[rank::2])
-            found = model.module.weight.grad
+        for kind, rows, width, count, is_whole in [
+            *(("embedding", 4000, 128, count, True) for count in (0, 400, 3600)),
+            ("embedding", 300, 128, 300, True),
+            ("embedding", 300, 256, 290, True),
+            ("embedding", 300, 256, 300, False),
+            ("parameter", 300, 128, 290, True),
+            ("tied", 4000, 128, 400, True),  # the factor has the size of 500 rows
+            ("tied", 4000, 128, 1200, False),
+        ]:
+            model = DDP(Lookup(kind, rows, width))
+            tokens, given = torch.randperm(rows)[:count], torch.randn(2, count, width)
+            model(tokens).backward(given[rank])
+            (found,) = (p.grad for p in model.parameters())
             assert found.any(1).nonzero().view(-1).equal(tokens.sort().values) and same_bits(found)
-            assert not count or (error(found[tokens], given / 2) < FP8_ERROR) == is_whole
+            assert not count or (error(found[tokens], given.mean(0)) < FP8_ERROR) == is_whole
+
+    launch(tmp_path, body)
+
+
+def mask_by(way, weight, mask):
+    """Returns the factor of the given gradient."""
+    if way == "hook":
+        weight.register_hook(lambda gradient: gradient * mask)
+    elif way == "accumulation hook":
+        weight.register_post_accumulate_grad_hook(lambda p: setattr(p, "grad", p.grad * mask))
+    else:  # as torch.nn.utils.prune does
+        weight.data *= mask
+        return mask
+    return 1
+
+
+@pytest.mark.parametrize("way", ["hook", "accumulation hook", "pruned"])
+def test_masked_entries_stay_zero(tmp_path: Path, way):
+    def body(rank):
+        torch.manual_seed(0)
+        blocks = torch.block_diag(torch.ones(75, 65), torch.ones(76, 66))
+        masks = [torch.ones(TALL).tril(), 1 - torch.eye(*WIDE), torch.rand(CONV) < 0.2, blocks]
+        masks.append(torch.arange(900).view(-1, 1).expand(900, 64) > 400)  # frozen rows
+        net = Given([mask.shape for mask in masks]).to(memory_format=torch.channels_last)
+        for weight in net.weights:
+            nn.init.uniform_(weight, 1, 2)
+        model = DDP(net, find_unused_parameters=True, bucket_cap_mb=0.05)
+        given = [torch.randn(2, *mask.shape) for mask in masks]
+        given[3][0, 75:] = given[3][1, :75] = 0  # each rank trains one block
+        dense = [torch.randn(mask.shape) for mask in masks]
+        assert rank_of(step(model, dense)[0]) == 16  # and leaves a residual
+        factors = [mask_by(way, *pair) for pair in zip(net.weights, masks)]
+        for number in range(3):
+            own = [g[rank] * factor for g, factor in zip(given, factors)]
+            found = step(model, [None, *own[1:]] if (number, rank) == (0, 1) else own)
+            for got, terms, mask in zip(found, given, masks):
+                assert not got[mask == 0].any() and same_bits(got)
+                assert not number or error(got, terms.mean(0) * mask) < FP8_ERROR
+
+    launch(tmp_path, body)
+
+
+def test_zeros_of_relu_and_hooks_without_zeros_are_no_mask(tmp_path: Path):
+    def body(rank):
+        torch.manual_seed(rank)
+        net = nn.Sequential(nn.Linear(128, 128), nn.GELU(), nn.Linear(128, 128), nn.ReLU())
+        net.extend([nn.Linear(128, 128), nn.ReLU()])[0].weight.register_hook(lambda g: 2 * g)
+        model = DDP(net, find_unused_parameters=True)
+        for _ in range(2):
+            model.zero_grad()
+            model(torch.randn(20, 128)).square().sum().backward()
+            assert [rank_of(layer.weight.grad) for layer in net[::2]] == [16] * 3
+
+    launch(tmp_path, body)
+
+
+def test_a_matrix_factorization_keeps_its_loss(tmp_path: Path):
+    class Factorization(nn.ModuleList):
+        def forward(self, pairs):
+            return (self[0](pairs[0]) * self[1](pairs[1])).sum(1)
+
+    def held_out_loss(rank, is_exact):
+        torch.manual_seed(0)
+        truth, *tables = torch.randn(400, 32) @ torch.randn(32, 400), *torch.randn(2, 400, 64) / 10
+        model = DDP(Factorization(nn.Embedding.from_pretrained(t, freeze=False) for t in tables))
+        if is_exact:
+            model.register_comm_hook(None, allreduce_hook)
+        optimizer = torch.optim.AdamW(model.parameters(), 0.05)
+
+        def loss(pairs):
+            return nn.functional.mse_loss(model(pairs), truth[pairs[0], pairs[1]])
+
+        for pairs in torch.randint(400, (80, 2, 2, 800)):
+            optimizer.zero_grad()
+            loss(pairs[rank]).backward()
+            optimizer.step()
+        return loss(torch.randint(400, (2, 10000))).item()
+
+    def body(rank):
+        assert held_out_loss(rank, False) < 1.01 * held_out_loss(rank, True)
 
     launch(tmp_path, body)
 

@@ -209,7 +209,6 @@ class _Hook:
             PendingBuckets(_naming_the_variable()(low_rank.wait)) if low_rank else PendingBuckets()
         )
 
-    @_naming_the_variable()
     def _start(self, bucket: Any) -> Any:
         group, buffer = self.model.process_group, bucket.buffer()
         shared = _has_siblings(group)
@@ -253,7 +252,8 @@ class _Hook:
 
     def _average(self, bucket: Any, is_in_backward: bool) -> Any:
         """Returns the future of the average over all ranks, joined or not."""
-        work = self._start(bucket)
+        with _naming_the_variable():
+            work = self._start(bucket)
         if self.low_rank or isinstance(work, Reduction) or self._pending:
             return self._pending.add(bucket, work)
         if is_in_backward and bucket.is_last():

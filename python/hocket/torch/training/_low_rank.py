@@ -11,10 +11,10 @@ A step with a non-finite gradient clears the residuals, because the program will
 Under tensor parallelism it clears only that parameter's. A gradient that is ten times the recent
 ones leaves no residual, so clipping limits it to one step.
 
-Matrices, convolutions and tied embeddings are sent as factors. An embedding table sends its changed
-rows in fp8, or its factors in a step in which those are smaller. An MLP of width 128 sends 1/13 of
-its gradients' bytes, and one of width 512 sends 1/54. With HOCKET_SITE, a site sums its factors in
-f32, and only that sum crosses the uplink.
+Matrices, convolutions and tied embeddings are sent as factors. A lookup table or a masked matrix
+sends its changed rows in fp8. An MLP of width 128 sends 1/13 of its gradients' bytes, and one of
+width 512 sends 1/54. With HOCKET_SITE, a site sums its factors in f32, and only that sum crosses
+the uplink.
 
 DDP's default bucket size shrinks to an eighth of the model, but not below 1 MiB. So a small model
 overlaps too. The program's own bucket_cap_mb is kept.
@@ -39,6 +39,7 @@ from ._gradient_parts import BLOCKS
 from ._power_sgd import Matrix, choose_rank
 from ._sibling_groups import RANK_ORDER
 from ._side_stream import SideStream
+from ._structure import find_tables
 from ._usage import Usage
 from ._wire import _is_finite, is_small
 
@@ -67,9 +68,9 @@ def overlapping_buckets(model: Any, parameters: list[Tensor]) -> Iterator[None]:
 class _Parameter:
     """The state of a parameter, which outlives a rebuild of the buckets."""
 
-    def __init__(self, tensor: Tensor, asked_rank: int, may_be_unused: bool) -> None:
+    def __init__(self, tensor: Tensor, matrix: Matrix | None, may_be_unused: bool) -> None:
         self.tensor, self.size = tensor, tensor.numel() * (1 + tensor.is_complex())
-        self.matrix = Matrix(tensor, rank) if (rank := choose_rank(tensor, asked_rank)) else None
+        self.matrix = matrix
         self.usage = Usage(tensor) if self.matrix and may_be_unused else None
 
     def clear_residual(self) -> None:
@@ -81,11 +82,13 @@ class _Message:
     """The f32 buffer of one all_reduce: pieces that are sent as fp8, and then an exact part."""
 
     def __init__(
-        self, max_sizes: list[int], exact_size: int, has_replicas: bool, device: torch.device
+        self, sizes: list[int], exact_size: int, has_replicas: bool, device: torch.device
     ) -> None:
-        size = sum(map(self._padded, max_sizes))
-        self._buffer = torch.empty(size + exact_size, dtype=torch.float32, device=device)
-        self.exact, self._has_replicas = self._buffer[size:], has_replicas
+        self._sizes, self._has_replicas = sizes, has_replicas
+        size = sum(map(self._padded, sizes))
+        self._buffer = torch.zeros(size + exact_size, dtype=torch.float32, device=device)
+        self._coded, self.exact = self._buffer.split([size, exact_size])
+        self.pieces = self._split(self._coded)
 
     @staticmethod
     def _padded(size: int) -> int:
@@ -93,12 +96,8 @@ class _Message:
         block = BLOCKS[CODEC]
         return size and (size + 2 * block - 2) // block * block
 
-    def divide(self, sizes: list[int]) -> list[Tensor]:
-        """Returns the pieces, for the caller to fill."""
-        self._sizes = sizes
-        self._coded = self._buffer[: sum(map(self._padded, sizes))].zero_()
-        self._pieces = self._split(self._coded)
-        return self._pieces
+    def clear(self) -> None:
+        self._buffer.zero_()
 
     def _split(self, coded: Tensor) -> list[Tensor]:
         pieces = coded.split(list(map(self._padded, self._sizes)))
@@ -106,7 +105,7 @@ class _Message:
 
     def start_sum(self, backend: Any) -> None:
         # A replica may be at another offset in a sibling group's message.
-        coded = self._pieces if self._has_replicas else [self._coded]
+        coded = self.pieces if self._has_replicas else [self._coded]
         parts = [Part(piece, piece, CODEC) for piece in coded if len(piece)]
         if len(self.exact):
             order = RANK_ORDER if self._has_replicas else None
@@ -123,7 +122,7 @@ class _Message:
         """Waits for the sum, and yields its pieces on the CPU. Changes to them are copied back."""
         self.wait()
         if self._coded.is_cpu:
-            yield self._pieces
+            yield self.pieces
             return
         copy = torch.empty_like(self._coded, device="cpu", pin_memory=True).copy_(self._coded)
         yield self._split(copy)
@@ -133,42 +132,44 @@ class _Message:
 class _Bucket:
     """The first message has each matrix's basis, and the whole of the other gradients.
 
-    It also counts the ranks that have used each matrix. One that none has used keeps its residual.
+    For each matrix, it also sums the ranks' votes on its structure, and counts those that have used
+    it. One that none has used keeps its residual.
     """
 
     def __init__(
         self, parameters: list[_Parameter], has_replicas: bool, stream: SideStream
     ) -> None:
-        self.parameters, self._stream = parameters, stream
+        self.parameters, self._has_replicas, self._stream = parameters, has_replicas, stream
         self._matrices = {i: p.matrix for i, p in enumerate(parameters) if p.matrix}
         small = {i: p.size for i, p in enumerate(parameters) if is_small(p.tensor)}
         self._thin = [i for i, p in enumerate(parameters) if not p.matrix and i not in small]
         self._sizes = [parameters[i].size for i in self._thin]
         self._sizes += [size for m in self._matrices.values() for size in m.first_sizes]
-        exact = [*small.values(), len(self._matrices)]
+        exact = [*small.values(), 3 * len(self._matrices)]
         self.device = device = parameters[0].tensor.device
         self._first = _Message(self._sizes, sum(exact), has_replicas, device)
-        *pieces, self._users = self._first.exact.split(exact)
+        *pieces, votes = self._first.exact.split(exact)
+        self._votes = votes.view(-1, 3)
         self._whole = dict(zip(small, pieces))
-        sizes = [matrix.max_second_size for matrix in self._matrices.values()]
-        self._second = _Message(sizes, 0, has_replicas, device)
 
     def issue_first(self, backend: Any, buffer: Tensor, divisor: int) -> None:
         self._gradients = buffer.split([p.size for p in self.parameters])
         self._backend, self._buffer, self._divisor = backend, buffer, divisor
-        pieces = iter(self._first.divide(self._sizes))
+        self._first.clear()
+        pieces = iter(self._first.pieces)
         self._whole.update(zip(self._thin, pieces))
         for i, piece in self._whole.items():
             piece.copy_(self._gradients[i]).div_(divisor)
         self._is_used: dict[int, bool] = {}
-        for i, matrix in self._matrices.items():
+        for (i, matrix), votes in zip(self._matrices.items(), self._votes):
             usage = self.parameters[i].usage
             self._is_used[i] = not usage or usage.take(self._gradients[i])
             if self._is_used[i]:
                 matrix.add(self._gradients[i], divisor)
-            matrix.write_first(self._gradients[i], next(pieces), next(pieces))
-        used = torch.tensor([*self._is_used.values()], dtype=torch.float32, device="cpu")
-        self._users.copy_(used, non_blocking=True)
+            matrix.write_first(self._gradients[i], next(pieces), counts := next(pieces))
+            if self._is_used[i]:
+                votes[0].fill_(1)
+                matrix.write_votes(counts, votes[1:])
         self._first.start_sum(backend)
         self._continuation = None
         if isinstance(backend, Group):
@@ -186,14 +187,15 @@ class _Bucket:
 
     def _write_second(self) -> None:
         with self._first.sum_on_cpu() as pieces:
-            users, factors = self._users.tolist(), iter(pieces[len(self._thin) :])
+            votes, factors = self._votes.tolist(), iter(pieces[len(self._thin) :])
             self._used, sizes = {}, []
-            for (i, matrix), count, *own in zip(self._matrices.items(), users, factors, factors):
-                if count:
+            for (i, matrix), (users, masks, tables) in zip(self._matrices.items(), votes):
+                basis, counts = next(factors), next(factors)
+                if users:
                     self._used[i] = matrix
-                    sizes.append(matrix.read_first(*own))
-        pieces = self._second.divide(sizes)
-        for (i, matrix), piece in zip(self._used.items(), pieces):
+                    sizes.append(matrix.read_first(basis, counts, masks, tables))
+        self._second = _Message(sizes, 0, self._has_replicas, self.device)
+        for (i, matrix), piece in zip(self._used.items(), self._second.pieces):
             if not self._is_used[i]:  # DDP may have filled in the gradient of earlier steps
                 matrix.add(self._gradients[i], self._divisor)
             matrix.write_second(piece)
@@ -242,8 +244,8 @@ class LowRank:
 
     def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
         self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
-        self._stream = SideStream()
-        count = sum(bool(choose_rank(parameter, rank)) for parameter in parameters)
+        self._stream, self._tables = SideStream(), find_tables(model.module)
+        count = sum(bool(choose_rank(p, rank)) and not self._tables.get(p) for p in parameters)
         self.summary = f"low-rank factors for {count} of {len(parameters)} parameters, in {CODEC}"
         self._parameters: dict[Tensor, _Parameter] = {}
         self._buckets: dict[int, _Bucket] = {}
@@ -253,7 +255,9 @@ class LowRank:
         may_be_unused = self._model.find_unused_parameters or self._model.static_graph
         for tensor in tensors:
             if tensor not in self._parameters:
-                self._parameters[tensor] = _Parameter(tensor, self._rank, may_be_unused)
+                rank = choose_rank(tensor, self._rank)
+                matrix = Matrix(tensor, rank, self._tables.get(tensor)) if rank else None
+                self._parameters[tensor] = _Parameter(tensor, matrix, may_be_unused)
         parameters = [self._parameters[tensor] for tensor in tensors]
         if index not in self._buckets or self._buckets[index].parameters != parameters:
             self._buckets[index] = _Bucket(parameters, self._has_replicas, self._stream)

@@ -12,6 +12,8 @@ by itself: one that is zero stays zero, where Adam would amplify any noise to a 
 A rank's residual is the part of its own M outside the basis. M minus the result would save a
 product, but the residuals would then drift apart without bound if the ranks' data differ.
 
+If any rank finds a mask or a lookup table (_structure.py), the second sum has M's changed rows.
+
 The products run where the gradient is. Only the summed factors visit the CPU, where all ranks
 orthonormalize and round them alike. Rounded factors fit into bf16, so TF32 keeps them exact.
 """
@@ -24,13 +26,14 @@ import torch
 from torch import Tensor
 
 from ..._library import library
+from ._structure import is_masked, nonzero_rows
 from ._wire import is_small
 
 MAX_RANK = 256  # of hk_tool_factor_round
 _DEFAULT_RANKS = range(16, 33)
 _SIDE_PER_RANK = 32
 _MIN_ROWS = 64  # fewer are merged with the next dimension, as for stacked experts
-_TABLE_ASPECT = 4  # a matrix with more rows per column may be an embedding table
+_TALL_ASPECT = 4  # with more rows per column, the changed rows may be smaller than the factors
 # Clipping limits a spike to one step, but its residual would dominate the next twenty. So weights
 # this much larger than a decaying maximum of the earlier ones leave no residual.
 _SPIKE_RATIO, _DECAY = 10, 0.99
@@ -65,19 +68,19 @@ class Matrix:
     and the caller copies it back.
     """
 
-    def __init__(self, parameter: Tensor, rank: int) -> None:
-        shape = _shape(parameter)
+    def __init__(self, parameter: Tensor, rank: int, is_table: bool | None) -> None:
+        """``is_table`` is False if that depends on the gradient, and None if it is none."""
+        self._parameter, self._is_table, shape = parameter, is_table, _shape(parameter)
         self.residual = torch.zeros(shape, dtype=torch.float32, device=parameter.device)
         self._rank, (short, long) = rank, sorted(shape)
         self._warm_start = self.residual.new_empty(rank, long)
         self._random = torch.Generator("cpu").manual_seed(0)
         self._randomize(self._warm_start)
-        self._rows: Tensor | None = None  # of a table, if they are sent in place of the weights
+        self._rows: Tensor | None = None  # if they are sent in place of the weights
         self._usual_norm = 0.0  # of this rank's weights
-        is_table = shape[0] > _TABLE_ASPECT * shape[1]
-        # A table's first message also counts the ranks that have a nonzero gradient in each row.
-        self.first_sizes = rank * short, long * is_table
-        self.max_second_size = rank * long
+        # The first message may also count the ranks that have a nonzero gradient in each row.
+        self._is_tall = shape[0] > _TALL_ASPECT * shape[1]
+        self.first_sizes = rank * short, shape[0] * (self._is_tall or is_table is not None)
 
     def _randomize(self, vectors: Tensor) -> None:
         values = torch.empty_like(vectors, device="cpu")
@@ -90,25 +93,38 @@ class Matrix:
         self.residual.view(-1).add_(gradient, alpha=1 / divisor)
 
     def write_first(self, gradient: Tensor, basis: Tensor, counts: Tensor) -> None:
+        self._gradient = gradient.view_as(self.residual)
         self._basis = basis.view(self._rank, -1)
         torch.mm(self._warm_start, self._tall(self.residual), out=self._basis)
         if len(counts):
-            rows = gradient.view_as(self.residual)
-            torch.linalg.vector_norm(rows, dim=1, dtype=torch.float32, out=counts).ne_(0)
+            counts.copy_(nonzero_rows(self._gradient))
 
-    def read_first(self, basis: Tensor, counts: Tensor) -> int:
-        """Returns the second message's size. That has a table's changed rows if they are fewer."""
-        size: int = self.residual.shape[1] * int(counts.count_nonzero())
-        if len(counts) and size <= self.max_second_size:
-            self._rows = counts.nonzero().view(-1).to(self.residual.device)
-            return size
+    def write_votes(self, counts: Tensor, votes: Tensor) -> None:
+        """Sets whether this rank's gradient has a mask, and whether it is that of a table."""
+        votes[0].add_(is_masked(self._parameter, self._gradient, self.residual))
+        if self._is_table:
+            votes[1].fill_(1)
+        elif self._is_table is not None:
+            torch.sub(counts.amax(), counts.amin(), out=votes[1])
+
+    def read_first(self, basis: Tensor, counts: Tensor, masks: float, tables: float) -> int:
+        """Returns the second message's size. ``masks`` and ``tables`` are the summed votes."""
+        rows, columns = map(int, self.residual.shape)
+        size = self._rank * max(rows, columns)
+        changed = counts.nonzero().view(-1) if len(counts) else torch.arange(rows, device="cpu")
+        self._has_mask = bool(masks)
+        if masks or tables or (self._is_tall and len(changed) * columns <= size):
+            self._rows = changed.to(self.residual.device)
+            return len(changed) * columns
         self._rows = None
         library().free.hk_tool_factor_orthonormalize(basis.data_ptr(), *self._basis.shape)
         _round(basis.view_as(self._basis))
-        return self.max_second_size
+        return size
 
     def write_second(self, message: Tensor) -> None:
         """Takes from the residual what it writes."""
+        if self._has_mask:  # which may be new
+            self.residual.masked_fill_(self._gradient == 0, 0)
         if self._rows is not None:
             self._second = message.view(len(self._rows), self.residual.shape[1])
             torch.index_select(self.residual, 0, self._rows, out=self._second)
