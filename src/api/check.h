@@ -35,4 +35,10 @@ static inline hk_status hki_locate_buffers(hk_comm *comm, hki_op op, const void 
  * not held. */
 hk_status hki_outside_group(hk_comm *, const char *call);
 
+static inline bool hki_options_only_tag(const hk_options *o)
+{
+    return !o->timeout_us && !o->algorithm && !o->wire && !o->after_count && !o->done &&
+           !o->source && !o->residual && !o->stream;
+}
+
 #endif

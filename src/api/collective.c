@@ -34,6 +34,7 @@ typedef struct call_args {
     const vector_args *v; /* vector variants only */
     bool try_now;         /* see hk_call */
     const hk_tool_options *tool;
+    int tag; /* of a call that has no other option */
 } call_args;
 
 static HKI_INLINED hk_status poll_failure(hk_comm *comm, const call_args *g)
@@ -274,7 +275,8 @@ static HKI_INLINED hki_entry *repeated(hk_comm *comm, const call_args *g, hki_me
 {
     hki_entry *e = m->entry;
     if (!e || m->dtype != g->dtype || m->redop != g->redop || m->root != g->root ||
-        e->built != m->built || ((m->count != g->count || g->v) && !resize(comm, g, m, blocks)))
+        m->tag != g->tag || e->built != m->built ||
+        ((m->count != g->count || g->v) && !resize(comm, g, m, blocks)))
         return NULL;
     const uintptr_t s = (uintptr_t)g->send, r = (uintptr_t)g->recv, odd = e->program.elem_bytes - 1;
     if (m->in_bytes && (!s || s & odd)) return NULL;
@@ -335,6 +337,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                             hk_request **request)
 {
     hk_options o = options ? *options : (hk_options)HK_OPTIONS_INIT;
+    if (!options) o.tag = g->tag;
     hki_call c;
     size_t in = 0, out = 0;
     char error[160];
@@ -369,6 +372,7 @@ static hk_status first_time(hk_comm *comm, const call_args *g, const hk_options 
                         .own = hki_own_offset(&c),
                         .redop = g->redop,
                         .root = g->root,
+                        .tag = g->tag,
                         .dtype = g->dtype,
                         .in_place = c.in_place};
     }
@@ -410,7 +414,11 @@ static __attribute__((noinline)) hk_status with_options(hk_comm *comm, const cal
     hk_options complete;
     const hk_status status = hki_options_read(comm, g->op, NULL, &o, &complete);
     if (status) return status;
-    return o ? first_time(comm, g, o, request) : with_defaults(comm, g, request);
+    if (o && (!hki_options_only_tag(o) || comm->settings.flags & HK_TOOL_ORIGINS))
+        return first_time(comm, g, o, request);
+    call_args tagged = *g;
+    tagged.tag = o ? o->tag : 0;
+    return with_defaults(comm, &tagged, request);
 }
 
 /* `try_now`, for a call with a request: a wait with a limit of 0 comes with it, and HK_WAIT_EXPIRED
@@ -442,7 +450,7 @@ static inline hk_status collective(hki_op op, const void *send, void *recv, size
                                    hk_dtype dtype, hk_redop redop, int root, const vector_args *v,
                                    hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    const call_args g = {op, send, recv, count, dtype, redop, root, v, false, NULL};
+    const call_args g = {op, send, recv, count, dtype, redop, root, v, false, NULL, 0};
     return collective_try_now(&g, comm, options, request);
 }
 

@@ -42,12 +42,6 @@ static void read_without_size(hk_comm *comm, const void *buf, const hk_options *
     if (buf && !hki_device_is_pageable(&comm->engine->device, buf)) o->stream = given->stream;
 }
 
-static bool is_default(const hk_options *o)
-{
-    return !o->tag && !o->timeout_us && !o->algorithm && !o->wire && !o->after_count && !o->done &&
-           !o->source && !o->residual && !o->stream;
-}
-
 hk_status hki_options_read(hk_comm *comm, hki_op op, const void *p2p_buf,
                            const hk_options **options, hk_options *storage)
 {
@@ -64,7 +58,7 @@ hk_status hki_options_read(hk_comm *comm, hki_op op, const void *p2p_buf,
             memcpy(storage, o, o->size);
         o = storage;
     }
-    *options = is_default(o) ? NULL : o;
+    *options = !o->tag && hki_options_only_tag(o) ? NULL : o;
     if (o->priority)
         return hki_error(comm, HK_UNSUPPORTED, "options.priority is reserved: set it to 0");
     const hk_status status = collective ? check_collective(comm, op, o) : HK_OK;

@@ -51,7 +51,7 @@ typedef struct hki_memo {
     uint64_t built;
     size_t count, in_bytes, out_bytes, own; /* own: offset of this rank's block when in place */
     hk_redop redop;
-    int root;
+    int root, tag;
     hk_dtype dtype;
     bool in_place;
 } hki_memo;

@@ -4,6 +4,12 @@
 #include "comm/comm.h"
 #include "inspect/python/binding/integers.h"
 
+typedef struct hki_py_access {
+    hki_tree_node node;
+    hki_py_work *work;
+    hki_py_operand *operand;
+} hki_py_access;
+
 static hki_lock *lock_of(const hki_py_work *w) { return &w->queue->comm->engine->lock; }
 
 /* Returns the operand's memory. That of a contiguous one is described in `storage`. */
@@ -16,6 +22,13 @@ static const hki_strided *layout_of(const hki_py_operand *o, hki_strided *storag
 
 /* ---- The index. It is kept only while a work has been staged since the queue was last empty. */
 
+static void remove_from_index(hki_py_queue *q, hki_py_operand *o)
+{
+    hki_tree_remove(&q->index, &o->indexed->node);
+    hki_free(o->indexed);
+    o->indexed = NULL;
+}
+
 static bool is_same_memory(const hki_strided *a, const hki_strided *b)
 {
     return a->data == b->data && a->run_bytes == b->run_bytes && a->fields == b->fields &&
@@ -27,13 +40,12 @@ static bool is_same_memory(const hki_strided *a, const hki_strided *b)
  * place. Otherwise a chain of n calls would have n^2 events. */
 static void supersede(hki_py_work *w, const hki_py_operand *o)
 {
-    for (hki_tree_node *node; (node = hki_tree_previous(w->queue->index, &o->node));) {
-        hki_py_operand *earlier = hki_tree_owner(node, offsetof(hki_py_operand, node));
-        if (earlier->indexed_for == w || !earlier->staging ||
-            !is_same_memory(&earlier->staging->array, &o->staging->array))
+    for (hki_tree_node *node; (node = hki_tree_previous(w->queue->index, &o->indexed->node));) {
+        const hki_py_access *earlier = (hki_py_access *)node;
+        const hki_py_staging *staging = earlier->operand->staging;
+        if (earlier->work == w || !staging || !is_same_memory(&staging->array, &o->staging->array))
             return;
-        hki_tree_remove(&w->queue->index, node);
-        earlier->indexed_for = NULL;
+        remove_from_index(w->queue, earlier->operand);
     }
 }
 
@@ -41,12 +53,15 @@ static void add_to_index(hki_py_work *w)
 {
     hki_py_queue *q = w->queue;
     for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++) {
-        if (!o->access || o->indexed_for) continue;
+        if (!o->access || o->indexed) continue;
+        if (!(o->indexed = hki_alloc_unaligned(sizeof *o->indexed)))
+            return (void)hk_comm_abort(q->comm); /* later calls could overtake this one */
+        o->indexed->work = w;
+        o->indexed->operand = o;
         hki_strided storage;
         uintptr_t start;
         const size_t bytes = hki_strided_extent(layout_of(o, &storage), &start);
-        hki_tree_insert(&q->index, &o->node, start, ++q->indexed, bytes);
-        o->indexed_for = w;
+        hki_tree_insert(&q->index, &o->indexed->node, start, ++q->indexed, bytes);
         if (o->staging && o->access & HKI_PY_WRITES) supersede(w, o);
     }
 }
@@ -60,8 +75,7 @@ static void start_index(hki_py_queue *q)
 
 void hki_py_order_forget(hki_py_work *w, hki_py_operand *o)
 {
-    if (o->indexed_for) hki_tree_remove(&w->queue->index, &o->node);
-    o->indexed_for = NULL;
+    if (o->indexed) remove_from_index(w->queue, o);
     o->access = 0;
 }
 
@@ -86,9 +100,10 @@ static bool add_event(hki_py_after *after, hk_event *event)
     return false;
 }
 
-static void follow_if_conflicting(conflict_search *s, hki_py_operand *earlier)
+static void follow_if_conflicting(conflict_search *s, const hki_py_access *access)
 {
-    hk_request *request = earlier->indexed_for->request;
+    const hki_py_operand *earlier = access->operand;
+    hk_request *request = access->work->request;
     if (!(earlier->staging || s->operand->staging) ||
         !((earlier->access | s->operand->access) & HKI_PY_WRITES) || !request ||
         hki_task_over(request))
@@ -106,8 +121,7 @@ static void search(conflict_search *s, hki_tree_node *node)
     for (; node && node->max_end > s->start; node = node->right) {
         search(s, node->left);
         if (node->key >= s->end) return;
-        if (node->end > s->start)
-            follow_if_conflicting(s, hki_tree_owner(node, offsetof(hki_py_operand, node)));
+        if (node->end > s->start) follow_if_conflicting(s, (hki_py_access *)node);
     }
 }
 
@@ -221,11 +235,12 @@ static void copy_back_when_finished(hki_py_work *w)
 void hki_py_order_leave(hki_py_work *w)
 {
     hki_py_queue *q = w->queue;
+    w->is_in_call = false;
+    if (HKI_LIKELY(!w->is_staged && !q->has_index)) return;
     bool writes_staged = false;
     for (const hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++)
         writes_staged |= o->staging && o->access & HKI_PY_WRITES;
     if (writes_staged || w->deferred) start_index(q);
-    w->is_in_call = false;
     if (q->has_index) add_to_index(w);
     if (writes_staged && !hki_comm_usable(q->comm)) copy_back_when_finished(w);
 }

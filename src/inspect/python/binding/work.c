@@ -23,7 +23,7 @@ static void *work_type, *queue_type;
 static void release_operands(hki_py_work *w)
 {
     for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++) {
-        if (HKI_UNLIKELY(o->indexed_for != NULL)) hki_py_order_forget(w, o);
+        if (HKI_UNLIKELY(o->indexed != NULL)) hki_py_order_forget(w, o);
         if (o->staging) hki_py_staging_release(w->queue, o->staging);
         o->staging = NULL;
         o->access = 0;

@@ -26,8 +26,7 @@ typedef struct hki_py_operand {
     void *data;
     size_t bytes;
     int access;                      /* what the work has yet to do with the program's memory */
-    struct hki_py_work *indexed_for; /* NULL unless `node` is in the queue's index */
-    hki_tree_node node;
+    struct hki_py_access *indexed;   /* its entry in the queue's index, or NULL */
 } hki_py_operand;
 
 /* See integers.h. */
