@@ -12,6 +12,7 @@ import inspect
 import math
 import operator
 import pickle
+import re
 from collections.abc import Callable, Iterable
 from typing import Any, NoReturn, TypeVar, cast
 
@@ -75,6 +76,11 @@ def explain(error: _errors.Error, opaque: int) -> _errors.Error:
         return type(error)(
             f"{str(error).rstrip('.')}. This rank's dtype, {opaque_name(opaque).decode()}, is sent "
             "as u8 with a checksum: use the same dtype and size on all ranks"
+        )
+    if isinstance(error, _errors.Mismatch) and re.search(r"i64\[[12]] .*tag -2147", str(error)):
+        return type(error)(
+            f"{str(error).rstrip('.')}. An i64 with a negative tag is an integer scalar, and the "
+            "tag stands for its op: pass the same type of number and op on all ranks"
         )
     start, overlap, _ = str(error).partition("send and recv overlap")
     if overlap:

@@ -189,7 +189,7 @@ def unlike_integer_calls(rank, _ranks, _place):
     others = (1, "avg"), (1, "prod"), (np.ones(2, int), "sum"), (1.0, "sum")
     with hocket.init() as world:
         for other in others:
-            with world.dup() as comm, pytest.raises(hocket.Mismatch):
+            with world.dup() as comm, pytest.raises(hocket.Mismatch, match="integer scalar"):
                 comm.all_reduce(*(other if rank else (1, "sum")))
             world.barrier()
 
