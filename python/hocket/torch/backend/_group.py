@@ -6,6 +6,7 @@ from __future__ import annotations
 import itertools
 import os
 import sys
+import weakref
 from collections.abc import Sequence
 from datetime import timedelta
 from types import GeneratorType, SimpleNamespace
@@ -120,6 +121,8 @@ class Group:
             o.group_rank, o.group_size = self._rank, self._size
             o.global_ranks_in_group = self._members
             self._own_duplicate = type(self)(o, (handle, self._rendezvous_name), self._behavior)
+            release: Any = weakref.finalize(self, self._own_duplicate._lifetime.release)
+            release.atexit = False
         self._own_duplicate._set_default_timeout(self._timeout)
         return self._own_duplicate
 
