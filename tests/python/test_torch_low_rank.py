@@ -442,6 +442,23 @@ def test_buckets_are_sent_during_the_backward_pass(tmp_path: Path, finds):
     launch(tmp_path, body)
 
 
+@both_backends
+def test_two_ranks_exchange_their_late_buckets(tmp_path: Path, backend):
+    def body(rank):
+        torch.set_flush_denormal(bool(rank))
+        model = DDP(Given(), bucket_cap_mb=0.001, find_unused_parameters=True)
+        spy = {"autospec": True, "side_effect": _low_rank.Exchange.add}
+        with mock.patch.object(_low_rank.Exchange, "add", **spy) as exchange:
+            check(step(model, gradients(rank)))
+        assert exchange.call_count == 4  # both sums of WIDE and of TALL
+        assert same_bits(step(model, [1e-36 * gradients(rank)[0]])[0])
+        given = gradients(rank)
+        given[0][0, 0] = torch.inf if rank else 0
+        assert not step(model, given)[0].isfinite().all()
+
+    launch(tmp_path, body, backend=backend)
+
+
 @pytest.mark.parametrize("rank", [1, 3, 32, 64, 65, 256])
 def test_products_of_rounded_factors_are_exact(rank):
     torch.manual_seed(rank)
@@ -555,6 +572,31 @@ def test_an_own_hook_wins_and_the_state_ends_with_its_model(tmp_path: Path):
         del model
         gc.collect()
         assert [reference() for reference in references] == [None] * 3
+
+    launch(tmp_path, body)
+
+
+@pytest.mark.sampled(2)
+@both_names
+@both_backends
+def test_the_thread_and_its_communicator_end_with_the_group(tmp_path: Path, name, backend):
+    def body(rank):
+        threads = set(sys._current_frames())
+        step(DDP(Given()), gradients(rank))
+        wire.stop()
+        wait_for(lambda: gc.collect() >= 0 and not hocket._handle._handles)
+        wait_for(lambda: set(sys._current_frames()) <= threads)
+
+    launch(tmp_path, body, name=name, backend=backend, breaks=True)
+
+
+def test_a_failure_between_the_two_sums_reaches_the_peer(tmp_path: Path, monkeypatch):
+    def body(rank):
+        if rank:
+            monkeypatch.setattr(_power_sgd.Matrix, "write_second", mock.Mock(side_effect=KeyError))
+        with pytest.raises(KeyError if rank else hocket.Aborted):
+            step(DDP(Given()), gradients(rank))
+        dist.barrier()
 
     launch(tmp_path, body)
 

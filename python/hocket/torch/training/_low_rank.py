@@ -4,6 +4,8 @@
 A bucket takes two all_reduces, and the second depends on the first. The hook issues the first, and
 a Continuation the second. The results are written when DDP would wait for them.
 
+Nothing hides the round trips of the last buckets. Between two ranks, _exchange.py halves them.
+
 Beside NCCL, a host with several ranks sums in NCCL, which no other thread may call. There the
 second all_reduces follow when the CPU has ended the backward pass, while the GPU is still in it.
 
@@ -35,6 +37,7 @@ from torch import Tensor
 
 from ..backend._group import Group, Part
 from ._continuations import Continuation
+from ._exchange import Exchange
 from ._gradient_parts import BLOCKS
 from ._power_sgd import Matrix, choose_rank
 from ._sibling_groups import RANK_ORDER
@@ -45,6 +48,7 @@ from ._wire import _is_finite, is_small
 
 CODEC = "fp8"
 
+_MAX_EXCHANGE = 1 << 20  # elements. With more, the library's faster codec saves more time
 _DEFAULT_BUCKETS, _MIN_BUCKET_BYTES = 8, 1 << 20
 
 
@@ -103,7 +107,10 @@ class _Message:
         pieces = coded.split(list(map(self._padded, self._sizes)))
         return [piece[:size] for piece, size in zip(pieces, self._sizes)]
 
-    def start_sum(self, backend: Any) -> None:
+    def start_sum(self, backend: Any, may_exchange: bool) -> None:
+        if may_exchange and 0 < len(self._coded) <= _MAX_EXCHANGE:
+            self._work: Any = Exchange(backend, self._coded, self.exact)
+            return
         # A replica may be at another offset in a sibling group's message.
         coded = self.pieces if self._has_replicas else [self._coded]
         parts = [Part(piece, piece, CODEC) for piece in coded if len(piece)]
@@ -121,6 +128,8 @@ class _Message:
     def sum_on_cpu(self) -> Iterator[list[Tensor]]:
         """Waits for the sum, and yields its pieces on the CPU. Changes to them are copied back."""
         self.wait()
+        if isinstance(self._work, Exchange):
+            self._work.add()
         if self._coded.is_cpu:
             yield self.pieces
             return
@@ -140,6 +149,7 @@ class _Bucket:
         self, parameters: list[_Parameter], has_replicas: bool, stream: SideStream
     ) -> None:
         self.parameters, self._has_replicas, self._stream = parameters, has_replicas, stream
+        self.size = sum(p.size for p in parameters)
         self._matrices = {i: p.matrix for i, p in enumerate(parameters) if p.matrix}
         small = {i: p.size for i, p in enumerate(parameters) if is_small(p.tensor)}
         self._thin = [i for i, p in enumerate(parameters) if not p.matrix and i not in small]
@@ -152,7 +162,11 @@ class _Bucket:
         self._votes = votes.view(-1, 3)
         self._whole = dict(zip(small, pieces))
 
-    def issue_first(self, backend: Any, buffer: Tensor, divisor: int) -> None:
+    def issue_first(self, backend: Any, buffer: Tensor, divisor: int, is_late: bool) -> None:
+        """``is_late``: little of the backward pass is left to hide the round trips."""
+        is_pair = isinstance(backend, Group) and backend._size == 2
+        # A replica may be in an early bucket of a sibling group.
+        self._may_exchange = is_late and is_pair and buffer.is_cpu and not self._has_replicas
         self._gradients = buffer.split([p.size for p in self.parameters])
         self._backend, self._buffer, self._divisor = backend, buffer, divisor
         self._first.clear()
@@ -170,7 +184,7 @@ class _Bucket:
             if self._is_used[i]:
                 votes[0].fill_(1)
                 matrix.write_votes(counts, votes[1:])
-        self._first.start_sum(backend)
+        self._first.start_sum(backend, self._may_exchange)
         self._continuation = None
         if isinstance(backend, Group):
             duplicate = backend._duplicate()
@@ -183,7 +197,7 @@ class _Bucket:
     def _issue_second(self, backend: Any) -> None:
         with self._stream.enter(self.device, after_current=False) as self._used_stream:
             self._write_second()
-            self._second.start_sum(backend)
+            self._second.start_sum(backend, self._may_exchange)
 
     def _write_second(self) -> None:
         with self._first.sum_on_cpu() as pieces:
@@ -205,6 +219,8 @@ class _Bucket:
             self._continuation.result()
         if self._used_stream is not None:
             torch.accelerator.current_stream(self.device).wait_stream(self._used_stream)
+        for matrix in self._used.values():  # while the sum is in flight
+            matrix.update_residual()
         with self._second.sum_on_cpu() as pieces:
             for matrix, piece in zip(self._used.values(), pieces):
                 matrix.read_second(piece)
@@ -245,6 +261,7 @@ class LowRank:
     def __init__(self, model: Any, parameters: list[Tensor], rank: int, has_replicas: bool) -> None:
         self._model, self._rank, self._has_replicas = weakref.proxy(model), rank, has_replicas
         self._stream, self._tables = SideStream(), find_tables(model.module)
+        self._size = sum(parameter.numel() for parameter in parameters)
         count = sum(bool(choose_rank(p, rank)) and not self._tables.get(p) for p in parameters)
         self.summary = f"low-rank factors for {count} of {len(parameters)} parameters, in {CODEC}"
         self._parameters: dict[Tensor, _Parameter] = {}
@@ -266,7 +283,9 @@ class LowRank:
     def start(self, bucket: Any, backend: Any, divisor: int) -> _Bucket:
         """Starts the sum over ``divisor``, and returns what to pass to ``wait``."""
         own = self._bucket(bucket.index(), bucket.parameters())
-        own.issue_first(backend, bucket.buffer(), divisor)
+        earlier = sum(b.size for index, b in self._buckets.items() if index < bucket.index())
+        is_late = earlier > 0 and 2 * (earlier + own.size) > self._size
+        own.issue_first(backend, bucket.buffer(), divisor, is_late)
         return own
 
     def wait(self, buckets: Sequence[_Bucket | ExactBucket]) -> None:

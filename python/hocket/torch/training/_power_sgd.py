@@ -122,18 +122,23 @@ class Matrix:
         return size
 
     def write_second(self, message: Tensor) -> None:
-        """Takes from the residual what it writes."""
         if self._has_mask:  # which may be new
             self.residual.masked_fill_(self._gradient == 0, 0)
         if self._rows is not None:
             self._second = message.view(len(self._rows), self.residual.shape[1])
             torch.index_select(self.residual, 0, self._rows, out=self._second)
+            return
+        tall = self._tall(self.residual)
+        self._second = torch.mm(self._basis, tall.T, out=message.view(self._rank, -1))
+        self._warm_start.copy_(self._second)  # until write_result
+
+    def update_residual(self) -> None:
+        """Takes from it what ``write_second`` has written."""
+        if self._rows is not None:
             self.residual.index_fill_(0, self._rows, 0)
             return
-        basis, tall = self._basis, self._tall(self.residual)
-        self._second = torch.mm(basis, tall.T, out=message.view(self._rank, -1))
-        self._norm = torch.linalg.vector_norm(self._second)
-        tall.addmm_(self._second.T, basis, alpha=-1)
+        self._norm = torch.linalg.vector_norm(self._warm_start)
+        self._tall(self.residual).addmm_(self._warm_start.T, self._basis, alpha=-1)
 
     def read_second(self, message: Tensor) -> None:
         if self._rows is None:
