@@ -1,6 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * What `hocket doctor` says about security, from given figures of two hosts. */
 #include "doctor/doctor.h"
+#include "secure/libcrypto.h"
 
 #include "test.h"
 
@@ -92,6 +93,15 @@ static void advice_for_rdma_names_its_price(void **state)
     assert_false(says(&job, "rdma", "encrypt"));
 }
 
+static void fips_mode_is_not_a_missing_library(void **state)
+{
+    doctor_job job = {0};
+    snprintf(job.error, sizeof job.error, "this host %s", hki_crypto_problem(true));
+    assert_non_null(strstr(doctor_security_remedy(&job), "outside FIPS mode"));
+    snprintf(job.error, sizeof job.error, "it has no usable secret file or libcrypto");
+    assert_null(strstr(doctor_security_remedy(&job), "install"));
+}
+
 int main(void)
 {
     const struct CMUnitTest tests[] = {
@@ -100,6 +110,7 @@ int main(void)
         cmocka_unit_test(a_slow_link_or_a_failed_comparison_claims_nothing),
         cmocka_unit_test(each_level_is_described),
         cmocka_unit_test(advice_for_rdma_names_its_price),
+        cmocka_unit_test(fips_mode_is_not_a_missing_library),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

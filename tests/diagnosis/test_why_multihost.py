@@ -101,6 +101,11 @@ def test_a_cycle_without_libcrypto():
 def test_why_says_that_it_lacks_libcrypto(monkeypatch):
     with Job("late", victim=1, hosts=[4, 5]) as job:
         job.await_output()
+        if "OpenSSL 1" not in job.hocket("info"):  # which has no such setting
+            fips = "openssl_conf = a\n[a]\nalg_section = b\n[b]\ndefault_properties = fips=yes\n"
+            (job.folder / "fips.cnf").write_text(fips)
+            monkeypatch.setenv("OPENSSL_CONF", str(job.folder / "fips.cnf"))
+            assert "cannot ask other hosts in FIPS mode" in job.hocket("why")
         monkeypatch.setenv("HOCKET_LIBCRYPTO", "off")
         for command in ["why"], ["top", "--once"]:
             assert "cannot ask other hosts without libcrypto" in job.hocket(*command)
