@@ -14,7 +14,7 @@ import test_torch_gpu_gradient_wire as programs  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 
 import hocket.torch  # noqa: E402
-from hocket.torch.training import _beside, _gradient_wire  # noqa: E402
+from hocket.torch.training import _beside, _gradient_wire, _two_level  # noqa: E402
 
 
 def on_gloo(rank, ranks, place, hosts, body, *args):
@@ -47,6 +47,13 @@ def launch(hosts, place, body, *args, **options):
 )
 def test_gradients(tmp_path, monkeypatch, capfd, hosts, wire, chosen):
     programs.check_programs(launch, tmp_path, monkeypatch, capfd, hosts, wire, chosen)
+
+
+def test_with_nccl_the_caller_issues_every_phase(tmp_path, monkeypatch, capfd):
+    monkeypatch.setattr(_two_level, "is_nccl", lambda _: True)
+    monkeypatch.setattr(_two_level.Continuation, "__init__", None)
+    chosen = [programs.uneven_inputs]
+    programs.check_programs(launch, tmp_path, monkeypatch, capfd, "ababa", "lowrank", chosen)
 
 
 def count_bytes(rank, ranks, device):

@@ -19,11 +19,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from ranks import run, stop
+from ranks import run, start, stop
 from sample import sample
 
 torch = pytest.importorskip("torch")
 dist = pytest.importorskip("torch.distributed")
+from contract import same_everywhere  # noqa: E402
 from torch import Tensor, nn  # noqa: E402
 from torch.nn.parallel import DistributedDataParallel as DDP  # noqa: E402
 
@@ -209,3 +210,29 @@ def test_the_hierarchical_hook_waits_for_no_peer(tmp_path: Path, part: int, host
     """The ranks of a host gather their shards at the end of their backward passes."""
     programs = {seed: draw(seed, len(hosts), ends_together=hosts != "ab") for seed in seeds(part)}
     check(tmp_path, hosts, ["hierarchical"], programs)
+
+
+def two_models_and_a_callback(rank: int, ranks: int, place: str) -> None:
+    os.environ.update(HOCKET_GRADIENT_WIRE="lowrank", HOCKET_HOST_KEY=str(rank))
+    _gradient_wire.compress_by_variable()
+    start(rank, ranks, place, TIMEOUT.total_seconds())
+    options = {"bucket_cap_mb": LAYER_MB / 2, "find_unused_parameters": True}
+    models = [DDP(Model(2), process_group=group, **options) for group in (None, dist.new_group())]
+    x = y = torch.ones(1, WIDTH, requires_grad=True)
+    for model in models[:: 1 - 2 * rank]:
+        y = model(y, [1, 0], print)
+    y.sum().backward()
+    for gradient in (p.grad for model in models for p in model.parameters()):
+        assert same_everywhere(gradient)
+
+    def act(call: Call) -> None:
+        if rank:
+            return communicate(call, None)
+        torch.autograd.Variable._execution_engine.queue_callback(lambda: communicate(call, None))
+
+    models[0](x, [1, Call("send", [0, 1], True), 0], act).sum().backward()
+    stop()
+
+
+def test_models_in_another_order_and_a_send_from_a_final_callback(tmp_path: Path) -> None:
+    run(2, tmp_path, two_models_and_a_callback)
