@@ -121,6 +121,19 @@ def uneven_inputs(job):
                 torch.testing.assert_close(found, total / (job.ranks - (not divides_by_all)))
 
 
+def structure(job):
+    """An embedding gets its changed rows, and a masked matrix keeps its zeros."""
+    torch.manual_seed(job.rank)
+    net = nn.Sequential(nn.Embedding(300, 96), nn.Linear(96, 96)).to(job.device)
+    mask = torch.ones(96, 96).tril().to(job.device)
+    net[1].weight.register_hook(lambda gradient: gradient * mask)
+    model = DDP(net)
+    model(torch.arange(200).to(job.device)).square().sum().backward()
+    table, matrix = (layer.weight.grad.cpu() for layer in net)
+    assert torch.linalg.matrix_rank(table) == 96 and not table[200:].any()
+    assert matrix.tril().any() and not matrix.triu(1).any()
+
+
 def meshes(job):
     """init_device_mesh would choose NCCL for a GPU, whatever the default group has."""
     yield dist.DeviceMesh.from_group(dist.group.WORLD, job.device.type)
@@ -275,11 +288,11 @@ def launcher(name):
 EVERYTHING = ddp, uneven_inputs, sharded, overlap, sharded_overlap
 CASES = [
     ("hocket", "ab", "fp8", EVERYTHING),
-    ("hocket", "ab", "lowrank", (ddp, uneven_inputs, overlap)),
+    ("hocket", "ab", "lowrank", (ddp, uneven_inputs, overlap, structure)),
     ("gloo", "aabb", "fp8", EVERYTHING),
     ("gloo", "aab", "lowrank", (ddp, uneven_inputs, overlap)),
     ("nccl", "ab", "fp8", EVERYTHING),
-    ("nccl", "ab", "lowrank", (ddp, uneven_inputs, overlap)),
+    ("nccl", "ab", "lowrank", (ddp, uneven_inputs, overlap, structure)),
     ("nccl", "aabb", "fp8", EVERYTHING),
     ("nccl", "aab", "int8", (ddp, sharded, read_on_one_rank)),
     ("nccl", "abba", "lowrank", (ddp, uneven_inputs, overlap)),
