@@ -41,8 +41,7 @@ static bool knows_the_rest(const flight_job *job, const flight_rank *waiter,
                            const hk_flight_comm *comm)
 {
     const bool is_alone = has_failed_alone(waiter, comm);
-    if (!is_alone && (flight_waited_ns(waiter, comm) < CAUSE_HANG_NS || !cause_ended_peers(comm)))
-        return false;
+    if (!is_alone && (!flight_waited_ns(waiter, comm) || !cause_ended_peers(comm))) return false;
     uint64_t outsiders = 0, present = 0;
     for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++) {
         const bool is_member = flight_rank_comm(r, flight_comm_id(comm));
