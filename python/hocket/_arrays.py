@@ -243,6 +243,8 @@ def _export_dlpack(array: Any) -> object:
 
 
 def _of_dlpack(what: str, array: Any, write: bool) -> View:
+    if getattr(array, "is_neg", bool)():  # PyTorch exports its memory, without the sign
+        raise _errors.Invalid(f"{what} is a tensor with the negative bit: pass x.resolve_neg()")
     try:
         capsule = _export_dlpack(array)
     except (BufferError, RuntimeError, TypeError) as e:

@@ -231,6 +231,10 @@ def init(
             "init: give rank, ranks and store together, "
             "or none of them to take them from the environment"
         )
+    if not (
+        hasattr(rank, "__index__") and hasattr(ranks, "__index__") and 0 <= rank < ranks < 2**31
+    ):
+        raise _errors.Invalid(f"init: rank is {rank!r} of {ranks!r}: pass one from 0 to ranks - 1")
     if isinstance(store, (str, os.PathLike)):
         store = _File(os.fspath(store))
     if rank and store is not None:

@@ -12,13 +12,13 @@ docs/guides/python.md has the main rules. These cover the rarer cases:
 - Non-root ranks of a scatter must pass out. exscan returns None on rank 0. recv returns the source
   rank. Only sendrecv accepts None as a peer.
 - After Ctrl-C, a collective goes on, and owns its arrays until the next barrier() returns. A send
-  goes on with a copy of its data. A receive is cancelled, unless its message has begun to arrive.
-  That gets 1 s to complete, or else the communicator is aborted.
-- Outside the _v methods, shape (2, 3) matches (3, 2), a complex number two floats, and bool matches
-  uint8. send and recv copy arrays of dtypes without reductions, to compare the dtype.
+  goes on with a copy of its data. A receive leaves its message to the next one. A message that is
+  in transfer, or whose array a pending call has yet to write, gets 1 s; then Ctrl-C aborts.
+- Like MPI, hocket matches elements by their number and storage, as reshape() and view() would: shape
+  (2, 3) matches (3, 2), a complex number two floats, and bool uint8. Only the inputs of the _v methods must have the same rows. send and recv copy arrays of dtypes without reductions, to compare the dtype.
 - An array that is not C-contiguous is copied, and so is a view of some fields. New results are in C
   order. If all ranks have Fortran arrays, x.T avoids the copies.
-- Python's True is summed as 1. A Python integer must have at most 64 bits; a result may have more.
+- Python's True is summed as 1. A Python integer must fit into an int64; a result need not.
 - Read-only arrays, scalars, bytes, and JAX, TensorFlow and Arrow arrays are no outputs (Invalid).
 - The _object methods use pickle protocol 5, so a blocking call sends large contiguous arrays
   without a copy.

@@ -108,6 +108,16 @@ def without_rows(
     return made
 
 
+def without_blanks(arrays: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Replaces each numpy.array([]) by no rows of the first array that has a type."""
+
+    def is_blank(x: Any) -> bool:
+        return getattr(x, "shape", None) == (0,) and str(x.dtype) == "float64"
+
+    model = next((x for x in arrays if not is_blank(x)), arrays[0])
+    return tuple(model[:0] if is_blank(x) else x for x in arrays)
+
+
 def integer_sum(low: int, high: int, divisor: int) -> float:
     total = low + (high << 32)
     return total / divisor if divisor else total

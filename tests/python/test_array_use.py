@@ -21,8 +21,12 @@ def megabytes():
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") >> 20
 
 
+def is_waiting(comm):
+    return any(call.waiter for call in comm._handle.pending_calls())
+
+
 def interrupted(comm, call, *arguments, **keywords):
-    when_blocked(lambda: any(c.waiter for c in comm._handle.pending_calls()), ctrl_c)
+    when_blocked(lambda: is_waiting(comm), ctrl_c)
     with pytest.raises(KeyboardInterrupt):
         call(*arguments, **keywords)
 
@@ -142,6 +146,55 @@ def interrupted_objects_and_sends(rank, _ranks, _place):
         assert comm.recv(x[:2], 1) == 1 and x[:2].all() and not lost.any()
 
 
+def messages_just_after_an_interrupt(rank, _ranks, place):
+    """The wait has not noticed the signal yet, and Python would raise right after the call."""
+    large, x = np.arange(50_000), np.zeros(4)
+    with hocket.init() as comm:
+        exchanges = [
+            (lambda: comm.send(np.ones(2), 0), lambda: comm.recv(x[::2]) == 1 and x[2] == 1),
+            (lambda: comm.send_object("a", 0), lambda: comm.recv_object(1) == "a"),
+            (lambda: comm.send_object(large, 0), lambda: (comm.recv_object() == large).all()),
+            (lambda: comm.send(7, 0), lambda: comm.sendrecv(0, None, 1) == 7),
+            (lambda: comm.send(1.0, 0, 1), lambda: hocket.wait_any(works) == 0),
+        ]
+        works = [] if rank else [comm.recv(np.zeros(1), 1, 1, async_op=True)]
+        for i, (send, receive) in enumerate(exchanges):
+            if rank:
+                wait_until(f"{place}{i}")
+                send()
+                continue
+            when_blocked(lambda: is_waiting(comm), lambda i=i: (ctrl_c(), say(f"{place}{i}")))
+            with pytest.raises(KeyboardInterrupt):
+                receive()
+            x[:] = 0
+            assert receive()
+        if rank:
+            comm.send(5, 0)
+            wait_until(place)
+            return comm.recv(np.zeros(1, int), 0)
+        interrupted(comm, comm.sendrecv, 0, 1, 1)  # only its send is left
+        say(place)
+        assert comm.sendrecv(0, None, 1) == 5
+
+
+def destroy_after_a_cancelled_receive(rank, _ranks, place):
+    with hocket.init() as world:
+        comm = world.dup()
+        if rank:
+            return wait_until(place)
+        interrupted(comm, comm.recv, np.zeros(1), 1)
+        comm.destroy()
+        say(place)
+
+
+def held_back_calls(rank, _ranks, _place):
+    x = np.zeros(8)
+    with hocket.init() as comm:
+        comm.recv(x[::2], 0, async_op=True)
+        with pytest.raises(hocket.Timeout, match="holds back"):
+            comm.send(x[::4], 0, 1, async_op=True, timeout=0.2).wait()
+
+
 def small_calls_pin_no_large_buffer(*_):
     matrix, small = np.ones((2048, 2048)).T, np.zeros((30, 2 * 10_000))
     with hocket.init() as comm:
@@ -175,6 +228,8 @@ def integers_that_fit_no_output(rank, _ranks, _place):
             assert out == 9
         assert comm.all_reduce(-(2**62), out=out) == -(2**63)
         assert comm.all_reduce(np.int64(3) if rank else 0) == 3
+        with pytest.raises(hocket.Invalid, match="init: rank is 0 of 4294967297"):
+            hocket.init(0, 2**32 + 1, _place)
         for call in (
             lambda: comm.split(2**32),
             lambda: comm.split(0, -(2**31) - 1),
@@ -186,7 +241,7 @@ def integers_that_fit_no_output(rank, _ranks, _place):
 
 
 def unlike_integer_calls(rank, _ranks, _place):
-    others = (1, "avg"), (1, "prod"), (np.ones(2, int), "sum"), (1.0, "sum")
+    others = (1, "avg"), (1, "prod"), (np.int64(1), "avg"), (np.ones(2, int), "sum"), (1.0, "sum")
     with hocket.init() as world:
         for other in others:
             with world.dup() as comm, pytest.raises(hocket.Mismatch, match="integer scalar"):
@@ -197,9 +252,13 @@ def unlike_integer_calls(rank, _ranks, _place):
 def rows_that_cannot_be_told(rank, _ranks, _place):
     rows = np.zeros(2, [("a_long_name", "i4"), ("another_long_name", "f8")])
     error, text = (hocket.Aborted, None) if rank else (hocket.Mismatch, "numpy.empty")
-    with hocket.init() as comm, pytest.raises(error, match=text):
-        comm.all_gather_v(rows if rank else np.array([]))
-        comm.barrier()
+    own = rows if rank else np.array([])
+    with hocket.init() as comm:
+        assert (comm.all_gather_v(own, out=np.ones_like(rows)) == rows).all()
+        assert comm.scatter_v([np.array([]), rows]).dtype == rows.dtype
+        with pytest.raises(error, match=text):
+            comm.all_gather_v(own)
+            comm.barrier()
 
 
 def good_exit(rank, _ranks, place):
@@ -222,6 +281,9 @@ def good_exit(rank, _ranks, place):
         (late_wait_writes_nothing, 2),
         (other_fields_are_not_sent, 2),
         (interrupted_objects_and_sends, 2),
+        (messages_just_after_an_interrupt, 2),
+        (destroy_after_a_cancelled_receive, 2),
+        (held_back_calls, 1),
         (small_calls_pin_no_large_buffer, 1),
         (finished_sends_beside_standing_receives, 1),
         (integers_that_fit_no_output, 2),

@@ -34,6 +34,7 @@ static bool keep_grant(hki_p2p_peer *peer, const hk_request *r)
     u->record = hki_record_of(r, is_paired ? HKI_RECORD_POSTED : HKI_RECORD_ADVANCE, 0);
     if (r->max.enabled) u->record.dtype = HKI_ANY_DTYPE;
     peer->cancelled = u;
+    if (!is_paired) peer->optional_last = peer->optional_if_cancelled;
     peer->advanced = NULL;
     return true;
 }
@@ -68,6 +69,25 @@ bool hki_p2p_cancel(hk_request *r)
     const int32_t tag = r->tag;
     hki_task_finish(r, HK_OK);
     hki_p2p_match_waiting(tasks, tag);
+    return true;
+}
+
+bool hki_p2p_put_back(hki_tasks *tasks, const hki_signature *receive, const void *data)
+{
+    hki_p2p *p2p = &tasks->p2p;
+    const hki_p2p_peer *peer = hki_p2p_peer_of(tasks, (uint32_t)receive->root);
+    const size_t bytes = receive->count * hki_dtype_size((hk_dtype)receive->dtype);
+    hki_unexpected *u = hki_alloc_unset(sizeof *u + bytes);
+    if (!u) return false;
+    *u = (hki_unexpected){.record = {HKI_RECORD_GRANTED, receive->dtype, bytes, 0, receive->tag},
+                          .from = peer->rank,
+                          .ordinal = (peer->arrived + HKI_ORDINAL_MASK / 2) &
+                                     HKI_ORDINAL_MASK, /* old */
+                          .filled = bytes};
+    hki_copy_any(u->payload, data, bytes);
+    hki_tree_insert(&p2p->waiting, &u->node, hki_tag_key(receive->tag, u->from),
+                    HKI_P2P_FIRST_ARRIVAL - ++p2p->put_back, 0);
+    hki_p2p_match_waiting(tasks, receive->tag);
     return true;
 }
 

@@ -58,14 +58,14 @@ static void write_answers(const hki_p2p_peer *peer, answers a, uint8_t *to)
         hki_record_put(to, (hki_record){HKI_RECORD_CREDIT, 0, peer->credit_due, a.closing, 0});
 }
 
-/* Returns whether a teardown need not wait until the peer has read these. A rendezvous ends only
- * with its payload, which a resumed send delivers without the grant. */
+/* Returns whether a teardown need not wait until the peer has read the grants. A rendezvous ends
+ * only with its payload, which a resumed send delivers without the grant. */
 static bool may_stay_unread(const hki_p2p_peer *peer, answers a)
 {
     const hk_request *r = peer->grants.head;
     for (uint32_t k = 0; k < a.grants; k++, r = r->queue)
         if (r->transfer.kind != HKI_RECORD_ANNOUNCE || !r->out_bytes) return false;
-    return !a.advance;
+    return true;
 }
 
 static void answered(hki_tasks *tasks, hki_p2p_peer *peer, answers a)
@@ -110,7 +110,10 @@ static HKI_INLINED bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answer
                          tasks->p2p.fingerprint))
         return false;
     if (HKI_UNLIKELY(x.timed_ns)) hki_p2p_copy_end(peer, &x, n);
-    peer->optional_last = !last && may_stay_unread(peer, a) ? peer->optional_last + 1 : 0;
+    const bool is_optional = !last && may_stay_unread(peer, a);
+    if (a.advance) peer->optional_if_cancelled = peer->optional_last;
+    peer->optional_if_cancelled = is_optional ? peer->optional_if_cancelled + 1 : 0;
+    peer->optional_last = is_optional && !a.advance ? peer->optional_last + 1 : 0;
     tasks->engine->progress++;
     if (bytes_of(a)) answered(tasks, peer, a);
     return true;
@@ -183,7 +186,7 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], from, o.bytes);
     publish_sending(tasks);
     const uint64_t mark = port->ops->commit(port, &o);
-    peer->optional_last = 0;
+    peer->optional_last = peer->optional_if_cancelled = 0;
     tasks->engine->progress++;
     /* If this rank ends, its peer cannot read past an unread zero-copy piece. */
     if (mark && o.lent && peer->local && tasks->scope == HK_SCOPE_PEER) peer->mark = mark;

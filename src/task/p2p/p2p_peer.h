@@ -48,6 +48,7 @@ typedef struct hki_p2p_peer {
     bool is_closing;                  /* it has called hk_comm_closing */
     uint64_t void_grants;             /* at most so many may still come for resumed sends */
     uint32_t optional_last;           /* how many of the last messages to it may stay unread */
+    uint32_t optional_if_cancelled;   /* the same once its advance grant has no receive */
     uint64_t mark;                    /* of its last zero-copy piece, if later sends wait for it */
     hki_trial *trials;                /* of copy protocols; NULL before the first large send */
     /* As a receiver. */

@@ -76,6 +76,7 @@ bool hki_p2p_open(hki_tasks *tasks)
     hki_p2p *p2p = &tasks->p2p;
     const uint32_t ranks = tasks->routes->shape.ranks;
     p2p->ranks = ranks;
+    p2p->arrivals = HKI_P2P_FIRST_ARRIVAL;
     p2p->fingerprint = hki_mix(tasks->routes->shape.uid, 0x703270);
     p2p->peers = hki_alloc(ranks * sizeof *p2p->peers);
     p2p->active = hki_alloc((ranks + 63) / 64 * sizeof *p2p->active);

@@ -33,6 +33,7 @@
 typedef struct hki_tasks hki_tasks; /* task.h */
 
 #define HKI_P2P_MAX_BYTES ((UINT64_C(1) << 48) - 1) /* what an announcement can state */
+#define HKI_P2P_FIRST_ARRIVAL (UINT64_C(1) << 62)
 #define HKI_P2P_SIZE_CLASSES 22                     /* powers of two up to 2 MiB */
 
 typedef enum hki_p2p_state {
@@ -86,6 +87,7 @@ typedef struct hki_p2p {
     hki_tree_node *waiting;   /* unexpected messages, by tag and peer */
     hki_tree_node *posted;    /* receives of other ranks that no send is paired with, likewise */
     uint64_t arrivals;        /* the order within both */
+    uint64_t put_back;        /* messages so far that were ordered before all arrivals */
     struct hki_p2p_peer *peers;
     uint64_t *active;    /* a bit for each peer that may have unfinished tasks */
     uint64_t any_source; /* unmatched receives from any rank */
@@ -109,6 +111,9 @@ void hki_p2p_unblock(struct hk_request *);
 /* Finishes an unfinished receive without a message, which a later one then gets. Returns false, and
  * changes nothing, if it is too late for that, or under HK_SCOPE_PEER. May record a fault. */
 bool hki_p2p_cancel(struct hk_request *);
+/* Makes the data of a finished receive, whose `root` is its sender, the next message again. Returns
+ * false without memory. May finish a task, or record a fault. */
+bool hki_p2p_put_back(hki_tasks *, const hki_signature *receive, const void *data);
 /* Drops all references to tasks, after all of them have failed. */
 void hki_p2p_forget_tasks(hki_tasks *);
 /* Makes progress on all unfinished sends and receives. This and the next two may finish and recycle

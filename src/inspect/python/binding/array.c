@@ -154,7 +154,8 @@ static int describe(hki_py_array *a, hki_py_owner *owner, void *object, bool is_
         hki_py_describe_number(a, owner, a->form);
         if (read_number(&owner->scalar, a->form, object)) return 0;
         hki_py_raise(hki_py_state.invalid, context,
-                     "%s is an integer of more than 64 bits: use all_gather_object", name);
+                     "%s is an integer of more than 63 bits and a sign: use all_gather_object",
+                     name);
         return -1;
     }
 }

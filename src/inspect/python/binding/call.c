@@ -560,6 +560,16 @@ static bool start(prepared_call *c)
     return ok;
 }
 
+static void put_back(prepared_call *c)
+{
+    const bool is_exchange = c->operation == HKI_PY_SENDRECV;
+    hki_py_interrupt_put_back(c->work->queue, c->call.recv,
+                              is_exchange ? c->recv_count : c->call.count,
+                              is_exchange ? c->recv_dtype : c->call.dtype, c->work->source,
+                              is_exchange ? c->recv_tag : c->options.tag);
+    c->from->has_issued = false;
+}
+
 /* A collective goes on, since the other ranks count on it. */
 static __attribute__((cold)) void interrupt(prepared_call *c)
 {
@@ -569,6 +579,8 @@ static __attribute__((cold)) void interrupt(prepared_call *c)
         w->queue->interrupted++;
     } else if (hki_py_interrupt_messages(w)) {
         c->from->has_issued = false;
+    } else if (w->keeps_operands && !w->status) {
+        put_back(c);
     }
     if (w->is_pending) hki_py_order_leave(w);
 }
@@ -577,6 +589,8 @@ static void *run(prepared_call *c)
 {
     hki_py_call *from = c->from;
     hki_py_work *w = c->work;
+    w->keeps_operands = from->blocks && from->is_first && c->operation >= HKI_PY_RECV &&
+                        c->operation <= HKI_PY_SENDRECV && from->arguments[P_SOURCE] != hki_py.none;
     if (!read_options(c) || !prepare(c) || !start(c)) return NULL;
     if (!from->blocks && !w->status) {
         if (w->is_pending) hki_py_order_leave(w);
@@ -584,6 +598,10 @@ static void *run(prepared_call *c)
     }
     void *result = hki_py_work_wait(w);
     if (HKI_UNLIKELY(w->is_pending)) interrupt(c);
+    if (result && w->keeps_operands && HKI_UNLIKELY(hki_py_is_interrupted())) {
+        put_back(c);
+        hki_py_clear(&result);
+    }
     if (!result || (from->operation != HKI_PY_RECV && from->operation != HKI_PY_RECV_MAX))
         return result;
     hki_py.Py_DecRef(result);

@@ -51,6 +51,7 @@ typedef struct hki_py_call {
     int operation;
     int peer, tag; /* unless an argument gives them. `peer` is also the root */
     bool blocks;
+    bool is_first;            /* the method has received nothing yet, so it can still be undone */
     bool copies_input;        /* a later operation of the method overwrites it */
     bool has_issued;          /* so other ranks count on the rest of the call */
     void **error;             /* type, value and traceback: see hki_py_defer_error */

@@ -11,10 +11,9 @@
 /* Returns whether a reduction of this argument is one of those. */
 static inline bool hki_py_is_integer_reduction(const hki_py_array *in, hk_redop op, int operation)
 {
-    const bool sums = op == HK_SUM || (op == HK_AVG && operation < HKI_PY_SCAN);
-    return in->form == HKI_PY_INT
-               ? sums || op == HK_PROD
-               : in->form == HKI_PY_NUMPY_SCALAR && in->element.dtype == HK_I64 && sums;
+    if (in->form == HKI_PY_NUMPY_SCALAR) return in->element.dtype == HK_I64 && op == HK_SUM;
+    return in->form == HKI_PY_INT &&
+           (op == HK_SUM || op == HK_PROD || (op == HK_AVG && operation < HKI_PY_SCAN));
 }
 
 /* Rewrites a call on one i64, which `recv` gets unless it is NULL. May change *operation. */

@@ -12,7 +12,6 @@
 typedef struct interrupted_call {
     hki_py_work *work;
     bool is_cancelled;
-    bool reads_input; /* a send still waits for an earlier call to write its array */
 } interrupted_call;
 
 static bool is_over(void *request) { return hki_task_over(request); }
@@ -21,9 +20,9 @@ static bool is_over(void *request) { return hki_task_over(request); }
 static bool let_go(interrupted_call *call, hk_request *t)
 {
     if (t->kind == HKI_TASK_RECV) return call->is_cancelled = hki_p2p_cancel(t);
-    call->reads_input |= t->p2p == HKI_P2P_NEW;
-    return t->p2p == HKI_P2P_NEW || t->owns_input || !t->in_bytes ||
-           call->work->operands[HKI_PY_IN].staging || hki_input_copy_detach(t);
+    if (t->p2p == HKI_P2P_NEW) return false; /* an earlier call has yet to write its array */
+    return t->owns_input || !t->in_bytes || call->work->operands[HKI_PY_IN].staging ||
+           hki_input_copy_detach(t);
 }
 
 static bool all_let_go(interrupted_call *call)
@@ -64,15 +63,29 @@ bool hki_py_interrupt_messages(hki_py_work *w)
         status = hk_wait(&w->request);
     }
     hki_py_acquire(thread);
-    if (call.is_cancelled) {
-        hki_py_order_forget(w, &w->operands[HKI_PY_OUT]);
-        w->label = NULL;
-    }
-    if (!call.reads_input) hki_py_order_forget(w, &w->operands[HKI_PY_IN]);
+    hki_py_order_forget(w, &w->operands[HKI_PY_OUT]);
+    w->label = NULL;
+    hki_py_order_forget(w, &w->operands[HKI_PY_IN]);
     void *error[3];
     hki_py.PyErr_Fetch(&error[0], &error[1], &error[2]);
     int is_done;
     hki_py_work_end(w, w->request ? hk_test(&w->request, &is_done) : status);
     hki_py.PyErr_Restore(error[0], error[1], error[2]);
     return call.is_cancelled;
+}
+
+void hki_py_interrupt_put_back(hki_py_queue *q, const void *data, size_t count, hk_dtype dtype,
+                               int source, int tag)
+{
+    if (!q->is_open || hki_comm_usable(q->comm)) return;
+    const hki_signature receive = {.dtype = (uint8_t)dtype,
+                                   .root = source,
+                                   .tag = tag,
+                                   .count = count};
+    hki_tasks *tasks = &q->comm->tasks;
+    hki_lock_take(&tasks->engine->lock);
+    const bool is_lost = !hki_is_broken(tasks) && !hki_p2p_put_back(tasks, &receive, data);
+    hki_comm_handle_fault(q->comm);
+    hki_lock_give(&tasks->engine->lock);
+    if (is_lost) hk_comm_abort(q->comm);
 }

@@ -9,5 +9,8 @@
  * transfer gets a moment to arrive, or else the communicator is aborted. Returns whether a receive
  * was cancelled. The exception stays set. */
 bool hki_py_interrupt_messages(hki_py_work *);
+/* Leaves a received message to the next receive, or else aborts the communicator. */
+void hki_py_interrupt_put_back(hki_py_queue *, const void *data, size_t count, hk_dtype, int source,
+                               int tag);
 
 #endif

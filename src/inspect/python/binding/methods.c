@@ -101,6 +101,7 @@ static void *call_method(const method_spec *spec, void *self, void *const *given
     const int is_async = async_op ? hki_py.PyObject_IsTrue(async_op) : 0;
     if (is_async < 0) return NULL;
     c.blocks = !is_async;
+    c.is_first = true;
     void *error[3] = {0};
     c.error = error;
     void *result = spec->run(&c);

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "inspect/python/binding/objects.h"
 
+#include "inspect/python/binding/interrupt.h"
+
 #include <stdio.h>
 
 #define HEADER_BYTES 256            /* of a collective, which sends all of them */
@@ -108,7 +110,7 @@ static bool add_message(void **messages, void *data, int peer, int tag)
 /* Adds the parts to the list of an HKI_PY_SEND_LIST, which it creates if need be. */
 static bool add_parts(void **messages, const pickled_object *p, int peer, int tag)
 {
-    const ptrdiff_t n = hki_py.PyList_Size(p->buffers);
+    const ptrdiff_t n = p->buffers ? hki_py.PyList_Size(p->buffers) : 0;
     if (!add_message(messages, p->pickle, peer, tag)) return false;
     if (!n) return true;
     void *lengths = hki_py.PyBytes_FromStringAndSize(NULL, n * (ptrdiff_t)sizeof(uint64_t));
@@ -397,6 +399,52 @@ void *hki_py_send_object(hki_py_call *c)
     return result;
 }
 
+/* Leaves a received object to the next recv_object. The exception stays set. */
+static void put_back(hki_py_call *c, const pickled_object *p, void *header)
+{
+    void *error[3], *messages = NULL, *data;
+    hki_py.PyErr_Fetch(&error[0], &error[1], &error[2]);
+    object_announcement a;
+    memcpy(&a, header_at(header, 0), sizeof a);
+    c->has_issued = !add_message(&messages, header, p->sender, c->tag) ||
+                    (p->pickle != header && !add_parts(&messages, p, p->sender, a.tag));
+    for (ptrdiff_t i = c->has_issued ? 0 : hki_py.PyList_Size(messages); i--;) {
+        hki_py_buffer buffer;
+        int peer, tag;
+        const bool is_valid = hki_py.PyArg_ParseTuple(hki_py.PyList_GetItem(messages, i), "Oii",
+                                                      &data, &peer, &tag) &&
+                              !hki_py.PyObject_GetBuffer(data, &buffer, 0);
+        HKI_ASSERT(is_valid);
+        hki_py_interrupt_put_back(c->queue, buffer.buf, (size_t)buffer.len, HK_U8, peer, tag);
+        hki_py.PyBuffer_Release(&buffer);
+    }
+    hki_py.Py_DecRef(messages);
+    hki_py.PyErr_Restore(error[0], error[1], error[2]);
+}
+
+/* Returns whether a failed unpickling succeeds the second time: a signal's handler raised. */
+static bool is_loadable(hki_py_call *c, const pickled_object *p)
+{
+    void *error[3];
+    hki_py.PyErr_Fetch(&error[0], &error[1], &error[2]);
+    const bool is = hki_py_drop(load(c, p));
+    hki_py.PyErr_Restore(error[0], error[1], error[2]);
+    return is;
+}
+
+static void *receive_or_put_back(hki_py_call *c, void *header, int source)
+{
+    pickled_object p = {0};
+    void *object = NULL;
+    if (receive(c, HKI_PY_RECV, header, 0, source, &p) &&
+        ((object = load(c, &p)) ? hki_py_is_interrupted() : is_loadable(c, &p))) {
+        put_back(c, &p, header);
+        hki_py_clear(&object);
+    }
+    release(&p);
+    return object;
+}
+
 void *hki_py_recv_object(hki_py_call *c)
 {
     void *wants_source = c->arguments[P_RETURN_SOURCE];
@@ -408,8 +456,9 @@ void *hki_py_recv_object(hki_py_call *c)
     if (!header) return NULL;
     memset(header_at(header, 0), 0, sizeof(object_announcement));
     hki_py_call step = hki_py_step(c, HKI_PY_RECV_MAX, header, c->peer, c->tag);
+    step.is_first = true;
     const int source = (int)hki_py_take_number(hki_py_run_step(c, &step));
-    void *object = source < 0 ? NULL : receive_one(c, HKI_PY_RECV, header, source);
+    void *object = source < 0 ? NULL : receive_or_put_back(c, header, source);
     hki_py.Py_DecRef(header);
     return object && returns_source ? hki_py.Py_BuildValue("Ni", object, source) : object;
 }

@@ -111,6 +111,7 @@ static void follow_if_conflicting(conflict_search *s, const hki_py_access *acces
     hki_strided storage;
     const hki_strided *layout = layout_of(earlier, &storage);
     if (!hki_strided_overlap(layout, s->layout)) return;
+    request->holds_back = true;
     s->reads_result |= earlier->access & HKI_PY_WRITES;
     if (!request->event) request->event = hki_event_new();
     s->has_failed |= !add_event(s->after, request->event ? hki_event_hold(request->event) : NULL);

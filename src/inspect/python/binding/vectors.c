@@ -120,9 +120,10 @@ static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
  */
 static void *typed(const hki_py_call *c, void *array, const hki_py_rows *each)
 {
+    void *out = hki_py_optional(c, P_OUT);
     const hki_py_rows *model = &each[first_typed(each, c->queue->ranks)];
     return are_alike(&each[c->queue->rank], model) ? hki_py_ref(array)
-                                                   : empty_like(c, model, array);
+                                                   : empty_like(c, model, out ? out : array);
 }
 
 void *hki_py_gather_v(hki_py_call *c)
@@ -181,13 +182,27 @@ static bool wait_for_all(void *works)
     return true;
 }
 
+/* Takes over a tuple, which may be NULL. Its blank entries get the type of the first other one. */
+static void *without_blanks(const hki_py_call *c, void *tuple)
+{
+    hki_py_array a;
+    for (int r = 0; tuple && r < c->queue->ranks; r++) {
+        const bool ok = inspect(c, hki_py.PyTuple_GetItem(tuple, r), "an entry of arrays", &a);
+        if (ok && (a.ndim > 1 || a.items)) continue;
+        void *typed_tuple = ok ? HKI_PY_HOOK("without_blanks", "(O)", tuple) : NULL;
+        hki_py.Py_DecRef(tuple);
+        return typed_tuple;
+    }
+    return tuple;
+}
+
 /* Returns a tuple of each rank's array. One array is split as by numpy.array_split. */
 static void *split(const hki_py_call *c)
 {
     void *whole = c->arguments[P_ARRAYS] ? c->arguments[P_ARRAYS] : hki_py.none;
     const int64_t form = hki_py_form_of(whole);
     if (form < 0) return NULL;
-    if (form == HKI_PY_SEQUENCE) return hki_py_read_entries(c, P_ARRAYS);
+    if (form == HKI_PY_SEQUENCE) return without_blanks(c, hki_py_read_entries(c, P_ARRAYS));
     hki_py_array a;
     const int ranks = c->queue->ranks;
     void *tuple = inspect(c, whole, "arrays", &a) ? hki_py.PyTuple_New(ranks) : NULL;

@@ -129,7 +129,7 @@ bool hki_py_work_end(hki_py_work *w, hk_status status)
     detach(w->queue, w);
     w->queue->has_index &= w->queue->first != NULL;
     set_claim(w, UNCLAIMED);
-    release_operands(w);
+    if (!w->keeps_operands) release_operands(w);
     hki_py.Py_DecRef(hki_py_object(w)); /* the caller has another reference */
     return is_settled;
 }
@@ -224,7 +224,8 @@ static void clear_work(hki_py_work *w)
 void hki_py_work_put(hki_py_work *w)
 {
     hki_py_queue *q = w->queue;
-    if (!w->issuer) release_operands(w);
+    if (!w->issuer || (w->keeps_operands && !w->is_pending)) release_operands(w);
+    w->keeps_operands = false;
     if (!w->is_pending && !w->is_shared) {
         clear_work(w);
         w->status = HK_OK;
@@ -318,6 +319,8 @@ static bool note_interrupt(void)
     if (hki_py.PyErr_ExceptionMatches(*hki_py.PyExc_KeyboardInterrupt)) hk_tool_python_interrupt();
     return false;
 }
+
+bool hki_py_is_interrupted(void) { return hki_py.PyErr_CheckSignals() && !note_interrupt(); }
 
 static bool outlast(hki_py_work *w, uint64_t timeout_us)
 {
@@ -468,6 +471,7 @@ void *hki_py_wait_all(void *module, void *arguments)
             !hki_py_append(results, outcome(w, seconds)))
             hki_py_clear(&results);
     }
+    if (results && hki_py_is_interrupted()) hki_py_clear(&results);
     for (ptrdiff_t i = 0; results && i < set.n; i++)
         work_at(&set, i)->is_returned = true;
     hki_py.Py_DecRef(set.tuple);
@@ -480,6 +484,7 @@ static void *wait_any(work_set *set, void *seconds, uint64_t timeout_us)
     if (state < 0) return note_interrupt(), NULL;
     if (!state) return ASK_HANDLE(work_at(set, 0), "expire", "(O)", seconds);
     if (set->found < 0) return hki_py_ref(hki_py.none);
+    if (hki_py_is_interrupted()) return NULL;
     void *result = wait_for(work_at(set, set->found), seconds);
     hki_py.Py_DecRef(result);
     return result ? hki_py.PyLong_FromLongLong(set->found) : NULL;

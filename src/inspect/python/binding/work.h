@@ -25,8 +25,8 @@ typedef struct hki_py_operand {
     hki_py_staging *staging;
     void *data;
     size_t bytes;
-    int access;                      /* what the work has yet to do with the program's memory */
-    struct hki_py_access *indexed;   /* its entry in the queue's index, or NULL */
+    int access;                    /* what the work has yet to do with the program's memory */
+    struct hki_py_access *indexed; /* its entry in the queue's index, or NULL */
 } hki_py_operand;
 
 /* See integers.h. */
@@ -73,7 +73,8 @@ typedef struct hki_py_work {
     unsigned long issuer, waiter; /* this line and the next: see _pending.Call */
     bool sends, is_collective;
     bool is_staged, is_large;
-    bool must_be_exact; /* the result of Python integers goes into an array */
+    bool keeps_operands; /* until its method returns, which may have to put a message back */
+    bool must_be_exact;  /* the result of Python integers goes into an array */
     bool is_pending, is_in_call, is_copied_back;
     bool spins;       /* see hki_py_queue */
     bool is_shared;   /* others may refer to it, so it cannot become the spare */
@@ -104,6 +105,9 @@ void hki_py_work_claim(hki_py_work *);
 bool hki_py_work_end(hki_py_work *, hk_status);
 /* Returns the result, or raises the failure. Ctrl-C leaves the work pending. */
 void *hki_py_work_wait(hki_py_work *);
+/* Runs the handlers of pending signals, and returns whether one has raised. Python would do so just
+ * after the call, and drop its result. */
+bool hki_py_is_interrupted(void);
 /* Both take (works, seconds or None). */
 void *hki_py_wait_all(void *module, void *arguments);
 void *hki_py_wait_any(void *module, void *arguments);
