@@ -14,8 +14,9 @@ docs/guides/python.md has the main rules. These cover the rarer cases:
 - After Ctrl-C, a collective goes on, and owns its arrays until the next barrier() returns. A send
   goes on with a copy of its data. A receive leaves its message to the next one. A message that is
   in transfer, or whose array a pending call has yet to write, gets 1 s; then Ctrl-C aborts.
-- Like MPI, hocket matches elements by their number and storage, as reshape() and view() would: shape
-  (2, 3) matches (3, 2), a complex number two floats, and bool uint8. Only the inputs of the _v methods must have the same rows. send and recv copy arrays of dtypes without reductions, to compare the dtype.
+- As in MPI, elements pair up by their position and storage. So ranks may see one buffer as (2, 3)
+  and (3, 2), as complex numbers and pairs of floats, or as bool and uint8.
+- send and recv copy arrays of dtypes without reductions, to compare the dtype.
 - An array that is not C-contiguous is copied, and so is a view of some fields. New results are in C
   order. If all ranks have Fortran arrays, x.T avoids the copies.
 - Python's True is summed as 1. A Python integer must fit into an int64; a result need not.
