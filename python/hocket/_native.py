@@ -55,6 +55,7 @@ fields_of = _arrays.fields_of
 empty = _arrays.empty
 opaque_name = _arrays.opaque_names.__getitem__
 site = _call_site.site
+other_threads = _threads.others
 is_main_thread = _threads.is_main
 
 

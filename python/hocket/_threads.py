@@ -68,6 +68,14 @@ def is_main() -> bool:
     return threading.get_native_id() == os.getpid() or get_ident() == threading.main_thread().ident
 
 
+def others() -> int:
+    """Returns what the program has besides its main thread, if that asks: an hki_other_threads."""
+    rest = [thread for thread in threading.enumerate() if thread is not threading.main_thread()]
+    if not is_main() or not all(thread.daemon for thread in rest):
+        return 0
+    return 1 if rest else 2
+
+
 def current_name() -> str:
     """Returns the name with which this thread was started here, or else an empty one."""
     return getattr(_local, "name", "")

@@ -287,7 +287,13 @@ static HKI_INLINED int wait_in_slices(int (*step)(void *, uint64_t), void *arg, 
             if (is_main < 0) return -1;
             slice_us = is_main ? SLICE_US : FOREVER;
         }
+        const int64_t others = end_us == FOREVER
+                                   ? hki_py_take_number(HKI_PY_HOOK("other_threads", NULL))
+                                   : HKI_ANY_THREADS;
+        if (others < 0) return -1;
+        hki_wait_others = (hki_other_threads)others;
         state = step(arg, hki_min(slice_us, end_us == FOREVER ? FOREVER : end_us - now_us));
+        hki_wait_others = HKI_ANY_THREADS;
         hk_tool_python_check_interrupt(false); /* it runs in the handler of a pending signal */
     }
     return state;
@@ -382,7 +388,14 @@ static void wait_for_claimed(work_set *set, uint64_t limit_us)
     hki_progress_enter(e);
     for (size_t i = 0; i < set->nclaimed; i++)
         set->claimed[i]->request->record.awaited_us = HKI_AWAITED_NOW;
+    hk_request **requests = hki_wait_others ? hki_alloc(set->nclaimed * sizeof(void *)) : NULL;
+    hki_blocking_wait wait = {.requests = requests};
+    for (; requests && wait.n < set->nclaimed; wait.n++)
+        requests[wait.n] = set->claimed[wait.n]->request;
+    hki_blocking_wait_begin(e, &wait, limit_us);
     hki_engine_wait(e, is_any_over, set, limit_us == FOREVER ? FOREVER : hki_now_us() + limit_us);
+    hki_blocking_wait_end(e, &wait);
+    hki_free(requests);
     const uint64_t now_us = hki_now_us();
     for (size_t i = 0; i < set->nclaimed; i++)
         set->claimed[i]->request->record.awaited_us = now_us;
