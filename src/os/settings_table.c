@@ -106,6 +106,9 @@ static const hki_setting table[] = {
      .help =
          "Private folder through which processes join a running job. Use one for each job, on "
          "a file system that all hosts share. If unset, `hocket run` creates one on each host."},
+    {"HOCKET_RUN", TEXT("a name of letters, digits and _.=+-"),
+     .help = "Names the run of hocket.torch.checkpoint_on_failure, so that a later launch resumes "
+             "it. Unset: only restarts of the same launch do."},
     {"HOCKET_ADDR", TEXT("a host name or address"),
      .help = "Where rank 0 listens for bootstrap. Unset: a Unix socket on one host, and otherwise "
              "the address that the launcher gives."},

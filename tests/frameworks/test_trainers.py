@@ -6,6 +6,7 @@ from __future__ import annotations
 import functools
 import os
 import re
+import shutil
 import sys
 import tempfile
 from pathlib import Path
@@ -52,7 +53,8 @@ def _rank(arguments: list[str]) -> None:
 
 
 def attempt(framework: str, folder: Path, *options: str, ranks: int = 3, **extra: str) -> Attempt:
-    with Job({"TORCHELASTIC_RUN_ID": "test", "LOCAL_RANK": 0, "LOCAL_WORLD_SIZE": 1}) as job:
+    launch = {"TORCHELASTIC_RUN_ID": "test", "TORCHELASTIC_ERROR_FILE": "test/attempt_0/0/error"}
+    with Job({**launch, "LOCAL_RANK": 0, "LOCAL_WORLD_SIZE": 1}) as job:
         job.variables.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=job.reserve_port(), **extra)
         for rank in range(ranks):
             own = str(folder).replace("RANK", str(rank))
@@ -70,11 +72,14 @@ def undisturbed(framework: str, *options: str, ranks: int = 3) -> dict[str, torc
         return dict(torch.load(f"{folder}/weights.pt"))
 
 
-def resume(framework: str, folder: Path, *options: str, ranks: int = 3) -> Attempt:
+def resume(
+    framework: str, folder: Path, *options: str, ranks: int = 3, first: int = 0, **extra: str
+) -> Attempt:
     """The tolerance is a hundredth of one step's update."""
-    second = attempt(framework, folder, *options, ranks=ranks)
+    second = attempt(framework, folder, *options, ranks=ranks, **extra)
     assert second.codes == [0] * ranks
-    expected = undisturbed(framework, *options, ranks=ranks)
+    expected = undisturbed(framework, *options, ranks=first or ranks)
+    folder = Path(str(folder).replace("RANK", "0"))
     torch.testing.assert_close(torch.load(folder / "weights.pt"), expected, rtol=0, atol=1e-6)
     assert not list(folder.glob("_hocket*"))
     return second
@@ -144,8 +149,8 @@ def test_another_rank_takes_over_from_a_dead_writer(framework: str, tmp_path: Pa
 @both
 @pytest.mark.parametrize("fault", ["0,update,12", "0,end,0"])
 def test_a_kill_after_the_last_step(framework: str, fault: str, tmp_path: Path) -> None:
-    attempt(framework, tmp_path, FAULT=f"{fault},SIGKILL")
-    assert resume(framework, tmp_path).steps in ([], [12])
+    attempt(framework, tmp_path, FAULT=f"{fault},SIGKILL", NAME="a")
+    assert resume(framework, tmp_path, NAME="a").steps in ([], [12])
 
 
 @both
@@ -168,7 +173,8 @@ def test_a_rank_without_a_quorum_writes_nothing(framework: str, tmp_path: Path) 
     fault = "0,backward,2,SIGKILL 1,backward,2,SIGKILL"
     first = attempt(framework, tmp_path, FAULT=fault, HOCKET_TRANSPORT="tcp")
     assert first.codes[2] == 1 and "NoQuorum" in first.output
-    assert not [path for path in tmp_path.rglob("*") if path.is_file()]
+    files = {path.name for path in tmp_path.rglob("*") if path.is_file()}
+    assert files == {"disk", "launch.json", "lock"}  # those of the start
 
 
 def test_manual_optimization_undoes_half_a_step(tmp_path: Path) -> None:
@@ -192,7 +198,9 @@ def test_the_best_model_is_found_after_a_restart(tmp_path: Path) -> None:
 @both
 def test_which_run_resumes(framework: str, tmp_path: Path) -> None:
     attempt(framework, tmp_path, FAULT="0,backward,7,SIGKILL")
-    unrelated = attempt(framework, tmp_path, HOCKET_JOB="other", FAULT="*,update,1,SIGKILL")
+    unrelated = attempt(
+        framework, tmp_path, TORCHELASTIC_ERROR_FILE="other/attempt_0", FAULT="*,update,1,SIGKILL"
+    )
     assert unrelated.steps == [1]
     assert attempt(framework, tmp_path).steps[0] in (7, 8)
     assert attempt(framework, tmp_path).steps[0] == 1  # that run has finished
@@ -211,21 +219,42 @@ def test_an_explicit_checkpoint(framework: str, name: str, step: int, tmp_path: 
     assert attempt(framework, tmp_path, RESUME=explicit).steps[0] in (7, 8)
 
 
-@pytest.mark.parametrize(("before", "after"), [(3, 2), (2, 3)])
-def test_lightning_keeps_its_place_on_other_ranks(before: int, after: int, tmp_path: Path) -> None:
-    """An epoch has 4 steps on three ranks, and 6 on two. The notice comes after half of one."""
-    half = 12 // before // 2
-    attempt(LIGHTNING, tmp_path, ranks=before, FAULT=f"*,update,{half},SIGTERM")
-    second = attempt(LIGHTNING, tmp_path, ranks=after)
-    assert second.steps == list(range(half + 1, half + 5 * (12 // after // 2) + 1))
+@both
+@pytest.mark.parametrize(
+    ("before", "after", "step", "option"),
+    [(3, 2, 2, ""), (2, 3, 7, "uneven"), (3, 1, 4, "uneven"), (3, 4, 5, "tokens")],
+)
+def test_other_ranks_keep_the_global_batch(framework, before, after, step, option, tmp_path):
+    attempt(framework, tmp_path, option, ranks=before, FAULT=f"*,update,{step},SIGTERM")
+    between = attempt(framework, tmp_path, option, ranks=after, FAULT="*,update,10,SIGTERM")
+    assert between.steps == list(range(step + 1, 11))
+    assert resume(framework, tmp_path, option, ranks=2, first=before).steps[0] == 11
+
+
+@both
+def test_hosts_without_a_shared_folder(framework: str, tmp_path: Path) -> None:
+    attempt(framework, tmp_path / "RANK", FAULT="0,backward,6,SIGKILL")
+    shutil.rmtree(tmp_path / "0")
+    assert resume(framework, tmp_path / "RANK").steps[0] in (6, 7)
+    assert not list(tmp_path.glob("*/_hocket*"))
+
+
+def test_tied_weights_of_a_plain_module(tmp_path: Path) -> None:
+    attempt(TRANSFORMERS, tmp_path, "tied", FAULT="0,backward,6,SIGKILL")
+    assert resume(TRANSFORMERS, tmp_path, "tied").steps[0] in (6, 7)
+
+
+def test_lightning_keeps_its_best_model_and_loads_a_path(tmp_path: Path) -> None:
+    attempt(LIGHTNING, tmp_path, "best", FAULT="0,backward,6,SIGKILL")
+    assert "best: epoch=0-" in resume(LIGHTNING, tmp_path, "best").output
 
 
 @both
 def test_refusals(framework: str, tmp_path: Path) -> None:
     gloo = attempt(framework, tmp_path, "gloo")
     assert gloo.output.count('"gloo" cannot recover: set HOCKET_REPLACE=gloo') == 3
-    apart = attempt(framework, tmp_path / "RANK")
-    assert apart.output.count(f"does not see rank 0's {tmp_path}") == 3 and not apart.steps
+    apart = attempt(framework, tmp_path / "RANK", "best")
+    assert apart.output.count("keeps the best model on one host") == 3 and not apart.steps
 
 
 def test_lightning_strategies_that_are_refused() -> None:

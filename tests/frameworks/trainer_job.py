@@ -3,7 +3,8 @@
 
     trainer_job.py transformers|lightning.pytorch|pytorch_lightning FOLDER [OPTION...]
 
-FAULT=RANK,POINT,STEP,SIGNAL signals a rank, or all for "*", once it has made STEP steps.
+FAULT=RANK,POINT,STEP,SIGNAL[,RANKS] signals a rank, or all for "*", once it has made STEP steps.
+On two ranks, step 5 waits for the file GATE.
 """
 
 from __future__ import annotations
@@ -32,8 +33,9 @@ WORDS = "good fine great nice bad poor awful dull".split()
 
 def reach(point: str, step: int) -> None:
     for fault in os.environ.get("FAULT", "").split():
-        rank, *place, name = fault.split(",")
-        if rank in ("*", os.environ["RANK"]) and place == [point, str(step)]:
+        rank, *place, name = fault.split(",")[:4]
+        is_size = fault.split(",")[4:] in ([], [os.environ["WORLD_SIZE"]])
+        if rank in ("*", os.environ["RANK"]) and place == [point, str(step)] and is_size:
             if name == "SIGTERM_GROUP":  # as torchrun sends it
                 os.killpg(0, signal.SIGTERM)
             else:
@@ -43,8 +45,10 @@ def reach(point: str, step: int) -> None:
 def report(step: int, options: list[str]) -> None:
     rank, ranks = os.environ["RANK"], os.environ["WORLD_SIZE"]
     print(f"\nstep {step} on {ranks} ranks, rank {rank}", flush=True)
-    if "pretrained" in options:  # lets a test act between two steps
+    if {"pretrained", "slow"} & set(options):  # lets a test act between two steps
         time.sleep(0.3)
+    while (step, ranks) == (5, "2") and not os.path.exists(os.environ.get("GATE", "/")):
+        time.sleep(0.05)
     reach("update", step)
 
 
@@ -60,19 +64,25 @@ class Network(nn.Module):  # type: ignore[misc]
             self.body.embeddings.requires_grad_(False)
         else:
             dropout = nn.Dropout(0.3 * ("dropout" in options))
-            self.body = nn.Sequential(nn.Linear(4, 384), nn.BatchNorm1d(384), dropout, nn.Tanh())
+            linear = nn.Linear(4, 384, bias=False)  # Adam would amplify its gradient, mere rounding
+            self.body = nn.Sequential(linear, nn.BatchNorm1d(384), dropout, nn.Tanh())
         self.head = nn.Linear(384, 2)
+        if "tied" in options:
+            self.twin = nn.Linear(384, 2)
+            self.twin.weight, self.twin.bias = self.head.weight, self.head.bias
         self.step = lambda: 0
         self.head.weight.register_hook(lambda _: reach("backward", self.step()))
         self.passes = 0
 
-    def forward(self, x: Any, labels: Any) -> dict[str, Any]:
+    def forward(self, x: Any, labels: Any = None) -> Any:
         self.passes += self.training
         if not self.training:
             reach("evaluation", self.step())
         elif self.passes % ACCUMULATION == 0:
             reach("accumulation", self.step())
         hidden = self.body(x).last_hidden_state.mean(1) if self.is_pretrained else self.body(x)
+        if labels is None:
+            return self.head(hidden)
         return {"loss": nn.functional.cross_entropy(self.head(hidden), labels)}
 
 
@@ -99,7 +109,9 @@ def samples(options: list[str]) -> list[dict[str, Any]]:
         texts = [f"it was {WORDS[i % 8]}" for i in range(SAMPLES)]
         tokens = AutoTokenizer.from_pretrained(PRETRAINED)(texts, return_tensors="pt").input_ids
         return [{"x": x, "labels": i % 8 // 4} for i, x in enumerate(tokens)]
-    inputs = torch.randn(SAMPLES, 4, generator=torch.Generator().manual_seed(1))
+    inputs = torch.randn(
+        SAMPLES - 8 * ("uneven" in options), 4, generator=torch.Generator().manual_seed(1)
+    )
     return [{"x": x, "labels": int(x.sum() > 0)} for x in inputs]
 
 
@@ -129,7 +141,10 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
         def forward(self, x: Any, labels: Any) -> Any:
             return network(x, labels)
 
-    strategy = "no" if "pretrained" in options else "steps"
+    def summed_loss(outputs: Any, labels: Any, num_items_in_batch: Any) -> Any:
+        return nn.functional.cross_entropy(outputs, labels, reduction="sum") / num_items_in_batch
+
+    strategy = "no" if {"pretrained", "tokens", "tied"} & set(options) else "steps"
     arguments = transformers.TrainingArguments(
         folder,
         use_cpu=True,
@@ -149,15 +164,16 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
     )
     data = samples(options)
     trainer = transformers.Trainer(
-        network if "hocket" in options else Model(),
+        network if {"hocket", "tokens", "tied"} & set(options) else Model(),
         arguments,
         train_dataset=data,
         eval_dataset=data,
         optimizers=optimizers(network),
         callbacks=[Report()],
+        compute_loss_func=summed_loss if "tokens" in options else None,
     )
     network.step = lambda: trainer.state.global_step
-    hocket.torch.checkpoint_on_failure(trainer)
+    hocket.torch.checkpoint_on_failure(trainer, os.environ.get("NAME"))
     trainer.train(resume_from_checkpoint=os.environ.get("RESUME"))
 
 
@@ -166,6 +182,7 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
         def __init__(self) -> None:
             super().__init__()
             self.network, self.automatic_optimization = network, "manual" not in options
+            self.save_hyperparameters({"data": Path("data") if "best" in options else "data"})
 
         def training_step(self, batch: Any, _: int) -> Any:
             if self.automatic_optimization:
@@ -177,12 +194,16 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
                 self.manual_backward(network(**batch)["loss"])
                 self.optimizers().step()
 
-        def on_train_batch_end(self, _loss: Any, _batch: Any, index: int) -> None:
-            if not self.automatic_optimization or (index + 1) % ACCUMULATION == 0:
+        def on_train_batch_start(self, *_: Any) -> None:
+            self.step_before = self.global_step
+
+        def on_train_batch_end(self, *_: Any) -> None:
+            if self.global_step != self.step_before:
                 report(self.global_step, options)
 
         def validation_step(self, batch: Any, _: int) -> None:
             self.log("validation", network(**batch)["loss"], sync_dist=True)
+            self.log("epoch_number", float(self.current_epoch))
 
         def on_validation_end(self) -> None:
             print(f"\nvalidated {self.global_step}", flush=True)
@@ -193,11 +214,13 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
 
     is_pretrained = "pretrained" in options
     callbacks = [package.callbacks.ModelCheckpoint(folder, "checkpoint-{step}")]
+    if "best" in options:
+        callbacks = [package.callbacks.ModelCheckpoint(monitor="epoch_number")]
     if "average" in options:
         callbacks.append(package.callbacks.WeightAveraging())
     trainer = package.Trainer(
         accelerator="cpu",
-        devices=1,
+        devices=int(os.environ.get("DEVICES", 1)),
         num_nodes=3,
         strategy="ddp",
         default_root_dir=folder,
@@ -210,13 +233,15 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
         enable_checkpointing=not is_pretrained,
         enable_progress_bar=False,
         enable_model_summary=False,
-        logger=False,
+        logger="best" in options and package.loggers.CSVLogger(folder),
     )
     network.step = lambda: trainer.global_step
     data = samples(options)
     loader = DataLoader(data, BATCH, shuffle=True, num_workers=int("workers" in options))
-    hocket.torch.checkpoint_on_failure(trainer)
+    hocket.torch.checkpoint_on_failure(trainer, os.environ.get("NAME"))
     trainer.fit(Module(), loader, DataLoader(data, BATCH), ckpt_path=os.environ.get("RESUME"))
+    if "best" in options:
+        print(f"\nbest: {Path(callbacks[0].best_model_path).name}", flush=True)
 
 
 def main(framework: str, folder: str, *words: str) -> None:

@@ -3,12 +3,14 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 import os
+import random
 import re
 import signal
 import subprocess
+import threading
+import time
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +22,9 @@ from torch.distributed.optim import ZeroRedundancyOptimizer
 from torch.nn.parallel import DistributedDataParallel
 
 import hocket.torch
-from hocket.torch.trainers import _record
-from hocket.torch.trainers._record import Checkpoint, Record
+from hocket.torch.trainers import _record, _resume
+from hocket.torch.trainers._record import Checkpoint
+from hocket.torch.trainers._regrouping import Regrouping
 from hocket.torch.trainers._run import Run
 
 
@@ -38,8 +41,9 @@ def _train(rank: int, size: int, place: str, number: int) -> Any:
     ranks.start(rank, size, f"{place}{size}")
     model = DistributedDataParallel(nn.Sequential(nn.Linear(2, 2), nn.BatchNorm1d(2)))
     optimizer = torch.optim.SGD(model.parameters(), 0.1)
-    run = SimpleRun(os.path.dirname(place), model.module, None)
+    run = SimpleRun(os.path.dirname(place), "run", model.module, None)
     with pytest.raises(SystemExit) as stop, run:
+        run.open()
         run.start(model, [optimizer])
         for step in range(10):
             run.begin_step()
@@ -91,7 +95,7 @@ def _start_sharded(rank: int, size: int, place: str) -> None:
     model = DistributedDataParallel(nn.Linear(2, 2))
     optimizer = ZeroRedundancyOptimizer(model.parameters(), torch.optim.SGD, lr=0.1)
     with pytest.raises(hocket.Unsupported, match=f"rank {rank}: .*shards the state.*use DDP"):
-        SimpleRun(os.path.dirname(place), model, None).start(model, [optimizer])
+        SimpleRun(os.path.dirname(place), None, model, None).start(model, [optimizer])
     ranks.stop()
 
 
@@ -99,19 +103,134 @@ def test_refusals(tmp_path: Path) -> None:
     ranks.run(2, tmp_path, _start_sharded)
     with pytest.raises(hocket.Invalid, match="trainer has type Linear: pass a Trainer"):
         hocket.torch.checkpoint_on_failure(nn.Linear(1, 1))
+    with pytest.raises(hocket.Invalid, match="name is '../x': use"):
+        hocket.torch.checkpoint_on_failure(None, name="../x")
 
 
-def test_which_checkpoint_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_record, "_calls", itertools.repeat(0))
+def _open(root: Path, name: str | None = None, requested: object = None) -> Any:
+    return _resume.open_run(None, str(root), name, requested)
 
-    def record(requested: object, features: int = 1) -> Record:
-        return Record(str(tmp_path), nn.Linear(features, 1), requested)
 
-    first = record("base")
-    first.begin()
-    for step in 1, 2, 3:
-        (file := tmp_path / str(step)).touch()
-        first.add(newest := Checkpoint(str(file), step, 1, is_temporary=step > 1))
-    assert not (tmp_path / "2").exists()
-    assert [record(r).resumed for r in (None, "base", tmp_path / "1")] == [newest] * 3
-    assert record("other").resumed is None and record(None, features=2).resumed is None
+def _add(record: Any, step: int, **fields: bool) -> Checkpoint:
+    (file := record.folder.parent / f"{record.name}{step}").write_text(str(step))
+    record.add(Checkpoint(str(file), step, 1, **fields))
+    return record.newest()
+
+
+def test_which_checkpoint_resumes(tmp_path: Path) -> None:
+    record = _open(tmp_path, "a", "base").record
+    *_, newest = (_add(record, step, is_temporary=step > 1) for step in (1, 2, 3))
+    assert not (tmp_path / "a2").exists()
+    for requested in None, "base", tmp_path / "a1":
+        assert _open(tmp_path, "a", requested).resumed == newest
+    assert _open(tmp_path, "b").resumed is None
+    (tmp_path / "a3").write_text("another job's")
+    with pytest.raises(hocket.Unsupported, match="another run has overwritten"):
+        _open(tmp_path, "a")
+    assert _open(tmp_path, "a", "other").resumed is None
+
+
+def test_only_its_launch_or_its_name_resumes_a_run(tmp_path: Path, monkeypatch, capsys) -> None:
+    monkeypatch.setenv("HOCKET_LAUNCH", "first")
+    record = _open(tmp_path).record
+    newest = _add(record, 1)
+    assert _open(tmp_path).resumed == newest
+    monkeypatch.setenv("HOCKET_LAUNCH", "second")
+    assert _open(tmp_path).resumed is None and f"RUN={record.name}" in capsys.readouterr().err
+    monkeypatch.setenv("HOCKET_RUN", record.name)
+    assert _open(tmp_path).resumed == newest
+    newest = _add(record, 2, is_final=True, has_ended=True)
+    with pytest.raises(hocket.Unsupported, match=f'has finished.*name="{record.name}"'):
+        _open(tmp_path)
+    monkeypatch.delenv("HOCKET_RUN")
+    assert _open(tmp_path, record.name).resumed == newest
+
+
+def test_a_run_of_release_0_10_resumes_by_name(tmp_path: Path, monkeypatch, capsys) -> None:
+    (folder := tmp_path / "_hocket-run-0123456789ab").mkdir()
+    (file := folder / "step=7.ckpt").touch()
+    (folder / "newest.json").write_text(f'[null, null, ["{file}", 7, 3, true, false]]')
+    assert _open(tmp_path).resumed is None and "RUN=0123456789ab" in capsys.readouterr().err
+    monkeypatch.setenv("HOCKET_RUN", "0123456789ab")
+    opened = _open(tmp_path)
+    assert opened.resumed[:2] == (str(file), 7) and opened.first_ranks == 3
+
+
+@pytest.mark.parametrize("names", [(None, None), (None, "a"), ("a", None), ("a", "b", "a")])
+def test_several_runs_need_their_own_names(names: Any, monkeypatch) -> None:
+    monkeypatch.setattr(_record, "_names", set())
+    for name in names[:-1]:
+        _record.claim(name)
+    with pytest.raises(hocket.Unsupported, match="several runs: pass each its own name="):
+        _record.claim(names[-1])
+
+
+def _open_while_in_use(_rank: int, _size: int, place: str) -> None:
+    with pytest.raises(hocket.Unsupported, match="another job is training the run"):
+        _open(Path(place).parent, "a")
+
+
+def test_two_live_jobs_share_no_run(tmp_path: Path) -> None:
+    opened = _open(tmp_path, "a")
+    ranks.run(1, tmp_path, _open_while_in_use)
+    assert opened.partial.exists()
+
+
+def _write_until_killed(rank: int, size: int, place: str, root: Path, seed: int) -> int:
+    """Each rank has its own disk. All die at a drawn time, unless the seed is negative."""
+    draws = random.Random(seed)
+    with hocket.init() as comm:
+        if seed >= 0:
+            delay = draws.random() * 0.06
+            threading.Timer(delay, os.kill, (os.getpid(), signal.SIGKILL)).start()
+        opened = _resume.open_run(comm, str(root / str(rank)), "a", None)
+        step = opened.resumed.step if opened.resumed else 0
+        for name in ("optimizer.pt", "model") if opened.resumed else ():
+            assert Path(opened.resumed.path, name).read_bytes() == b"%8d" % step * (1 << 18)
+    while seed >= 0 and rank == seed % size:
+        (partial := opened.partial / str(step := step + 1)).mkdir()
+        for name in "optimizer.pt", "model":
+            (partial / name).write_bytes(b"%8d" % step * (1 << 18))
+        _record.publish(partial, path := opened.record.folder / partial.name)
+        opened.record.add(Checkpoint(str(path), step, size, is_temporary=True))
+        (root / f"done{step}").touch()
+    time.sleep(seed >= 0)
+    return step
+
+
+@pytest.mark.slow(after=0)
+def test_a_restart_finds_a_whole_checkpoint_after_kills(tmp_path: Path) -> None:
+    for seed in range(50 if os.environ.get("HOCKET_TEST_SAMPLE", "all") == "all" else 5):
+        for phase in seed, seed + 1000:  # the second dies while the first one's is copied
+            (place := tmp_path / f"place{phase}").mkdir()
+            ranks.run(3, place, _survive_peers, tmp_path, phase, lost=(0, 1, 2))
+        (place := tmp_path / f"check{seed}").mkdir()
+        (step,) = set(ranks.run(3, place, _write_until_killed, tmp_path, -1))
+        assert step >= max([0, *(int(file.name[4:]) for file in tmp_path.glob("done*"))])
+    assert step > 0
+
+
+def _survive_peers(*arguments: Any) -> None:
+    try:
+        _write_until_killed(*arguments)
+    except hocket.Broken:
+        time.sleep(1)
+
+
+@pytest.mark.parametrize(("first", "now"), [(3, 2), (2, 3), (5, 1), (1, 4), (8, 7)])
+@pytest.mark.parametrize("accumulation", [1, 3])
+def test_regrouping_keeps_the_batches_of_each_step(first, now, accumulation) -> None:
+    shards = [[(rank, index) for index in range(7)] for rank in range(first)]
+    steps: dict[int, list[Any]] = {}
+    for rank in range(now):
+        own = Regrouping(first, accumulation, rank, now)
+        own.follow(torch.utils.data.BatchSampler([], 1, False), 7, lambda: shards)
+        assert len(list(own)) == len(own)
+        for index, batch in enumerate(own):
+            assert own.weight(index) in (0, now / first)
+            steps.setdefault(index // own.accumulation, []).extend(
+                [batch] * bool(own.weight(index))
+            )
+    for step, batches in steps.items():
+        assert sorted(batches) == [b for s in shards for b in s if b[1] // accumulation == step]
+    assert sum(map(len, steps.values())) == 7 * first

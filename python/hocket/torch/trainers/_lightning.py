@@ -13,18 +13,21 @@ from __future__ import annotations
 
 import copy
 import functools
+import importlib
 import inspect
-import os
 import signal
 import threading
 from pathlib import Path
 from typing import Any
 
 import torch
+from torch.utils.data import BatchSampler, DistributedSampler
 
-from . import _record
+from . import _record, _restart
 from ._record import Checkpoint
-from ._run import Run, reject, reject_sharding
+from ._refusal import reject, reject_sharding
+from ._regrouping import Regrouping
+from ._run import Run
 
 
 def _checkpoint_io(trainer: Any) -> Any:
@@ -36,7 +39,7 @@ class _FitRun(Run):
     """The loops' counters advance before a batch has run, so a checkpoint gets earlier ones."""
 
     def __init__(self, trainer: Any, package: Any, model: Any, requested: object) -> None:
-        super().__init__(str(trainer.default_root_dir), model, requested)
+        super().__init__(str(trainer.default_root_dir), trainer._hocket_run_name, model, requested)
         self._trainer, self._package = trainer, package
         self._loops: dict[str, Any] | None = None  # those of the last whole step
         self._is_validation_due = self._is_validating = False
@@ -44,11 +47,29 @@ class _FitRun(Run):
         self._save_file = plugin.save_checkpoint
         plugin.save_checkpoint = self._save_periodic
         self._hooks.callback(delattr, plugin, "save_checkpoint")
+        connector = trainer._checkpoint_connector
+        self._restore_given = connector._restore_modules_and_callbacks
+        connector._restore_modules_and_callbacks = self._restore
+        self._hooks.callback(delattr, connector, "_restore_modules_and_callbacks")
+        self._regrouping: Regrouping | None = None
+        self._index = 0  # of the batch in its epoch
 
     def __enter__(self) -> None:
         run, trainer = self, self._trainer
 
         class CheckpointOnFailure(self._package.Callback):  # type: ignore[misc,name-defined]
+            def setup(self, *_: object, **__: object) -> None:
+                run.open()
+
+            def on_load_checkpoint(self, _trainer: Any, _module: Any, checkpoint: Any) -> None:
+                if run.resumed:
+                    run._on_resume(checkpoint, run.resumed)
+
+            def on_before_backward(self, _trainer: Any, _module: Any, loss: Any) -> None:
+                if regrouping := run._regrouping:
+                    scale = regrouping.accumulation / regrouping.first_accumulation
+                    loss.register_hook(lambda grad: grad * scale * regrouping.weight(run._index))
+
             def on_fit_start(self, *_: object) -> None:
                 run._on_fit_start()
 
@@ -77,6 +98,70 @@ class _FitRun(Run):
         trainer.callbacks.insert(0, callback := CheckpointOnFailure())
         self._hooks.callback(lambda: trainer.callbacks.remove(callback))
 
+    def open(self) -> None:
+        super().open()
+        trainer, callbacks = self._trainer, self._package.callbacks
+        if any(getattr(callback, "monitor", None) for callback in trainer.checkpoint_callbacks):
+            self.require_shared_folder("ModelCheckpoint(monitor=...)")
+        self._accumulation = trainer.accumulate_grad_batches
+        if not (regrouping := self.regrouping(self._accumulation)):
+            return
+        if not trainer.lightning_module.automatic_optimization:
+            self.reject_regrouping("manual optimization")
+        for name in "limit_train_batches", "val_check_interval":
+            if getattr(trainer, name) != 1 or isinstance(getattr(trainer, name), int):
+                self.reject_regrouping(name)
+        if any(isinstance(c, callbacks.GradientAccumulationScheduler) for c in trainer.callbacks):
+            self.reject_regrouping("a GradientAccumulationScheduler")
+        self._regrouping, trainer.accumulate_grad_batches = regrouping, regrouping.accumulation
+        self._hooks.callback(setattr, trainer, "accumulate_grad_batches", self._accumulation)
+        connector, prepare = trainer._data_connector, trainer._data_connector._prepare_dataloader
+
+        def prepare_dataloader(loader: Any, shuffle: bool, mode: Any) -> Any:
+            loader = prepare(loader, shuffle=shuffle, mode=mode)
+            return self._regroup(loader, regrouping) if mode.value == "train" else loader
+
+        connector._prepare_dataloader = prepare_dataloader
+        self._hooks.callback(delattr, connector, "_prepare_dataloader")
+
+    def _regroup(self, loader: Any, regrouping: Regrouping) -> Any:
+        batches: Any = getattr(loader, "batch_sampler", None)
+        is_plain = type(batches) is BatchSampler and type(batches.sampler) is DistributedSampler
+        if not is_plain or hasattr(loader, "load_state_dict"):
+            self.reject_regrouping("a loader that has its own sampler or state")
+        own, ranks = batches.sampler, regrouping.first_ranks
+
+        def shard(rank: int) -> BatchSampler:
+            part = DistributedSampler(
+                own.dataset, ranks, rank, own.shuffle, own.seed, own.drop_last
+            )
+            part.set_epoch(own.epoch)
+            return BatchSampler(part, batches.batch_size, batches.drop_last)
+
+        regrouping.follow(batches, len(shard(0)), lambda: list(map(shard, range(ranks))))
+        vars(loader := copy.copy(loader))["batch_sampler"] = regrouping
+        return loader
+
+    def _restore(self, *arguments: Any, **options: Any) -> None:
+        """The run's own checkpoint holds whatever the module has put there, such as a Path."""
+        if self.resumed:
+            takes_it = "weights_only" in inspect.signature(self._restore_given).parameters
+            arguments, options = (self.resumed.path,), {"weights_only": False} if takes_it else {}
+        self._restore_given(*arguments, **options)
+
+    def _on_resume(self, checkpoint: dict[str, Any], resumed: Checkpoint) -> None:
+        # A logger's new version would move the folder, and Lightning would forget the best model.
+        for callback in self._trainer.checkpoint_callbacks:
+            state = checkpoint.get("callbacks", {}).get(callback.state_key, {})
+            if getattr(callback, "monitor", None) and state.get("dirpath"):
+                callback.dirpath = state["dirpath"]
+        # The position in the epoch counts batches, of which a step had another number.
+        first = Regrouping(self.first_ranks, self._accumulation, self.rank, self.ranks)
+        counters = checkpoint["loops"]["fit_loop"]["epoch_loop.batch_progress"]["current"]
+        if resumed.ranks != self.ranks and (done := counters["processed"]):
+            batches = -(-done // first.accumulation_on(resumed.ranks)) * first.accumulation
+            counters.update({name: n + batches - done for name, n in counters.items()})
+
     def _on_fit_start(self) -> None:
         trainer, model = self._trainer, self._trainer.lightning_module
         self.start(trainer.model, trainer.optimizers)
@@ -85,7 +170,7 @@ class _FitRun(Run):
         if is_lbfgs or not model.automatic_optimization:
             schedulers = [config.scheduler for config in trainer.lr_scheduler_configs]
             self.copy_each_step([model, *trainer.optimizers, *schedulers])
-        if self.record.resumed and self.record.resumed.is_final:
+        if self.resumed and self.resumed.is_final:
             trainer.should_stop = True
 
     def _on_train_start(self) -> None:
@@ -93,10 +178,10 @@ class _FitRun(Run):
         if threading.current_thread() is threading.main_thread():
             signal.signal(signal.SIGTERM, self._sigterm_handler)
         self.step = self._trainer.global_step
-        if self.record.resumed and self._trainer.fit_loop.restarted_mid_epoch:
-            self._skip_batches(self.record.resumed.ranks)
+        if self.resumed and self._trainer.fit_loop.restarted_mid_epoch:
+            self._skip_batches()
 
-    def _skip_batches(self, previous_ranks: int) -> None:
+    def _skip_batches(self) -> None:
         """Lightning would end the epoch with its first batches, a second time."""
         trainer, loop = self._trainer, self._trainer.fit_loop
         progress, fetcher = loop.epoch_loop.batch_progress, loop._data_fetcher
@@ -105,12 +190,10 @@ class _FitRun(Run):
         loaders = loop._combined_loader.flattened
         if any(hasattr(loader, "load_state_dict") for loader in loaders):
             return
-        done, current = progress.current.processed, progress.current
-        if previous_ranks != self.ranks and fetcher.length is not None:
-            done = min(done * previous_ranks // self.ranks, fetcher.length - 1)
-            done -= done % trainer.accumulate_grad_batches
-            done = fetcher.length if progress.is_last_batch else done
-            current.increment_by(done - current.processed)
+        done = progress.current.processed
+        if progress.is_last_batch and fetcher.length is not None:  # the last step may be shorter
+            progress.current.increment_by(fetcher.length - done)
+            done = fetcher.length
         for loader in loaders:
             self._package.loops.fit_loop._set_sampler_epoch(loader, trainer.current_epoch)
         iter(fetcher)
@@ -126,7 +209,7 @@ class _FitRun(Run):
         return loops
 
     def _on_batch_start(self, index: int) -> None:
-        self._is_validation_due = False
+        self._is_validation_due, self._index = False, index
         if index == 0 or self._loops is None:
             loops = self._note_loops("ready", -1)
             loops["epoch_loop.batch_progress"]["is_last_batch"] = False
@@ -169,18 +252,33 @@ class _FitRun(Run):
             validation["total"].update(ready=started, started=started, processed=done)
             validation["current"] = dict.fromkeys(validation["current"], 0)
         # A run that resumes at max_steps calls no ModelCheckpoint. This file stays in its place.
-        resumed, step = self.record.resumed, content["global_step"]
+        resumed, step = self.resumed, content["global_step"]
         is_kept = bool(resumed and not resumed.is_final and self.step < step == trainer.max_steps)
         file = (self.record.folder.parent if is_kept else self.record.folder) / f"step={step}.ckpt"
         _record.write_whole(file, lambda partial: self._save_file(content, partial))
         return Checkpoint(str(file), step, self.ranks, not is_kept, self.is_final)
 
 
-def _follow_torchrun(strategy: Any) -> None:
-    """Lightning refuses a num_nodes that is not the current number of hosts."""
-    if "TORCHELASTIC_RUN_ID" in os.environ:
-        strategy.num_nodes = max(int(os.environ["WORLD_SIZE"]) // strategy.num_processes, 1)
-        strategy._configure_launcher()
+def _follow_launcher(strategy: Any, package: Any) -> None:
+    """Lightning would derive ranks from num_nodes and devices, which a restart outdates."""
+    if not (_restart.is_torchrun() or _restart.is_hocket_run()):
+        return
+
+    environments: Any = importlib.import_module(f"{package.__name__}.plugins.environments")
+
+    class Environment(environments.TorchElasticEnvironment):  # type: ignore[misc]
+        def validate_settings(self, *_: object, **__: object) -> None:
+            pass
+
+    def sampler_arguments(self: Any) -> dict[str, int]:
+        return {"num_replicas": self.world_size, "rank": self.global_rank}
+
+    members = {"distributed_sampler_kwargs": property(sampler_arguments)}
+    strategy.__class__ = type(type(strategy).__name__, (type(strategy),), members)
+    strategy.cluster_environment = Environment()
+    strategy.num_nodes = max(strategy.world_size // strategy.num_processes, 1)
+    strategy.set_world_ranks()
+    strategy._configure_launcher()
 
 
 def protect(trainer: Any, package: Any) -> None:
@@ -194,7 +292,7 @@ def protect(trainer: Any, package: Any) -> None:
     if not isinstance(_checkpoint_io(trainer), package.plugins.TorchCheckpointIO):
         reject(f"{type(_checkpoint_io(trainer)).__name__} may not write files: remove that plugin")
     if isinstance(strategy, strategies.DDPStrategy):
-        _follow_torchrun(strategy)
+        _follow_launcher(strategy, package)
     original = trainer.fit
 
     @functools.wraps(original)
@@ -205,8 +303,6 @@ def protect(trainer: Any, package: Any) -> None:
         model, requested = call.arguments["model"], call.arguments.get("ckpt_path")
         run = _FitRun(trainer, package, model, requested)
         with run:
-            if run.record.resumed:
-                call.arguments["ckpt_path"] = run.record.resumed.path
-            return original(*call.args, **call.kwargs)
+            return original(*arguments, **options)
 
     trainer.fit = fit

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """checkpoint_on_failure for the Trainer of Hugging Face Transformers.
 
-After a restart, an interrupted evaluation is skipped. On another number of ranks, the Trainer
-derives its position in the data from the step and the new batch size.
+After a restart, an interrupted evaluation is skipped.
 """
 
 from __future__ import annotations
@@ -10,6 +9,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
+import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,9 @@ import torch
 
 from . import _record
 from ._record import Checkpoint
-from ._run import Run, reject, reject_sharding
+from ._refusal import reject, reject_sharding
+from ._regrouping import Regrouping
+from ._run import Run
 
 
 @contextlib.contextmanager
@@ -42,9 +45,23 @@ def _skip_in_same_epoch(skip: Any, loader: Any, *arguments: Any, **options: Any)
     return rest
 
 
+def _save_untied(trainer: Any, save: Any, folder: str, state_dict: Any = None) -> None:
+    """safetensors refuses a plain module's tensors if they share memory or have strides."""
+    if not hasattr(trainer.accelerator.unwrap_model(trainer.model), "save_pretrained"):
+        state_dict, seen = state_dict or trainer.model.state_dict(), set()
+        for name, tensor in state_dict.items():
+            if (
+                storage := tensor.untyped_storage().data_ptr()
+            ) in seen or not tensor.is_contiguous():
+                state_dict[name] = tensor.clone(memory_format=torch.contiguous_format)
+            seen.add(storage)
+    save(folder, state_dict)
+
+
 class _TrainerRun(Run):
     def __init__(self, trainer: Any, package: Any, requested: object) -> None:
-        super().__init__(str(trainer.args.output_dir), trainer.model, requested)
+        root, name = str(trainer.args.output_dir), trainer._hocket_run_name
+        super().__init__(root, name, trainer.model, requested)
         self._trainer, self._package = trainer, package
         self._save_checkpoint = trainer._save_checkpoint
         self._initial_values = trainer.set_initial_training_values
@@ -84,10 +101,85 @@ class _TrainerRun(Run):
         trainer.callback_handler.callbacks.insert(0, CheckpointOnFailure())
         self._hooks.callback(trainer.remove_callback, CheckpointOnFailure)
 
+    def open(self) -> None:
+        super().open()
+        if self._trainer.args.load_best_model_at_end:
+            self.require_shared_folder("load_best_model_at_end")
+        if regrouping := self.regrouping(self._trainer.args.gradient_accumulation_steps):
+            self._keep_global_batch(regrouping)
+
+    def _regroup(self, loader: Any, regrouping: Regrouping) -> Any:
+        shard = sys.modules["accelerate.data_loader"].BatchSamplerShard
+        config, base = self._trainer.args.accelerator_config, loader.base_dataloader
+        batches = getattr(base.batch_sampler, "batch_sampler", base.batch_sampler)
+        is_iterable = isinstance(base.dataset, torch.utils.data.IterableDataset)
+        if (
+            is_iterable
+            or config.dispatch_batches
+            or config.split_batches
+            or not config.even_batches
+        ):
+            self.reject_regrouping("an iterable data set, or batches that are dispatched or split")
+
+        class Drawn(list[Any]):
+            batch_size, drop_last = batches.batch_size, batches.drop_last
+
+        def shards() -> list[Any]:
+            drawn, ranks = Drawn(batches), regrouping.first_ranks
+            return [shard(drawn, ranks, rank) for rank in range(ranks)]
+
+        length = len(shard(batches, regrouping.first_ranks))
+        vars(base)["batch_sampler"] = regrouping.follow(batches, length, shards)
+        return loader
+
+    def _keep_global_batch(self, regrouping: Regrouping) -> None:
+        """Each batch gets the loss that it has on the first ranks, and then its weight."""
+        trainer, args, index = self._trainer, self._trainer.args, 0
+        get_loader, count = trainer.get_train_dataloader, trainer._get_num_items_in_batch
+        get_batches, train, backward = (
+            trainer.get_batch_samples,
+            trainer.training_step,
+            trainer.accelerator.backward,
+        )
+
+        def count_without_fillers(batches: list[Any], device: Any) -> Any:
+            for k, batch in enumerate(batches := list(batches)):
+                if not regrouping.weight(index + k):
+                    names = {"labels", "shift_labels"} & set(batch)
+                    batches[k] = {**batch, **{n: torch.full_like(batch[n], -100) for n in names}}
+            if (items := count(batches, device)) is None:
+                return None
+            if not args.average_tokens_across_devices:
+                self.reject_regrouping("average_tokens_across_devices=False")
+            return items * self.ranks / regrouping.first_ranks
+
+        def get_batch_samples(*arguments: Any) -> Any:
+            nonlocal index
+            index = trainer.state.global_step % regrouping.steps * regrouping.accumulation
+            with _setting(trainer, _get_num_items_in_batch=count_without_fillers):
+                return get_batches(*arguments)
+
+        def training_step(*arguments: Any) -> Any:
+            nonlocal index
+            weight, accumulated = regrouping.weight(index), regrouping.accumulated(index)
+            index += 1
+            with _setting(trainer, current_gradient_accumulation_steps=accumulated):
+                with _setting(
+                    trainer.accelerator, backward=lambda x, **o: backward(x * weight, **o)
+                ):
+                    return train(*arguments) * weight
+
+        for setting in (
+            _setting(args, gradient_accumulation_steps=regrouping.accumulation),
+            _setting(trainer, get_train_dataloader=lambda: self._regroup(get_loader(), regrouping)),
+            _setting(trainer, get_batch_samples=get_batch_samples, training_step=training_step),
+        ):
+            self._hooks.enter_context(setting)
+
     def _without_epochs_if_final(self, *arguments: Any, **options: Any) -> tuple[Any, ...]:
         """The Trainer asks whether to stop only after a step."""
         epochs, *rest = self._initial_values(*arguments, **options)
-        return 0 if self.record.resumed and self.record.resumed.is_final else epochs, *rest
+        return 0 if self.resumed and self.resumed.is_final else epochs, *rest
 
     def _load_optimizer_on_cpu(self, checkpoint: str | None) -> None:
         """Transformers 4 passes the device cpu:0 to torch.load, which refuses it."""
@@ -120,7 +212,9 @@ class _TrainerRun(Run):
         trainer, args = self._trainer, self._trainer.args
         partial = self._save_in(self.partial)
         self.barrier()  # each rank writes its random state
-        if self.rank == 0:
+        if self.is_leader and not args.should_save:  # on another disk than rank 0
+            shutil.rmtree(partial, ignore_errors=True)
+        elif self.is_leader:
             _record.publish(partial, self._path())
             if not args.save_only_model:
                 self.record.add(self._checkpoint(self._path(), is_temporary=False))
@@ -146,12 +240,13 @@ class _TrainerRun(Run):
         path, is_due = self._path(), trainer.control.should_save
         if self.step >= trainer.state.max_steps and not self.is_final:
             is_due = trainer.args.save_strategy != "no"  # a restart skips the end of the epoch
-        if path.exists():  # of another run, or without the optimizer
+        if not is_due or path.exists():  # the latter is of another run, or lacks the optimizer
             path, is_due = self.record.folder / path.name, False
         state = trainer.args.distributed_state
         alone = type(state.distributed_type).NO  # the Trainer then runs no collective
         with _setting(state, distributed_type=alone, process_index=0, local_process_index=0):
-            with _setting(trainer.args, save_only_model=False):
+            untied = functools.partial(_save_untied, trainer, trainer._save)
+            with _setting(trainer.args, save_only_model=False), _setting(trainer, _save=untied):
                 # A model's save_pretrained() asks torch, and writes nothing on another rank.
                 with _setting(torch.distributed, get_rank=lambda group=None: 0):
                     partial = self._save_in(self.partial / f"rank-{self.rank}")
@@ -171,11 +266,14 @@ def protect(trainer: Any, package: Any) -> None:
         if (arguments[0] if arguments else options.get("trial")) is not None:
             reject("train() has a trial, which a restart would not repeat: search without it")
         requested = resume_from_checkpoint
+        if requested is True and not os.path.isdir(trainer.args.output_dir):
+            requested = None  # on a host that has joined
         if requested is True:
             requested = package.trainer_utils.get_last_checkpoint(trainer.args.output_dir)
         run = _TrainerRun(trainer, package, requested)
         with run:
-            path = run.record.resumed.path if run.record.resumed else resume_from_checkpoint
+            run.open()
+            path = run.resumed.path if run.resumed else resume_from_checkpoint
             return original(path, *arguments, **options)
 
     trainer.train = train

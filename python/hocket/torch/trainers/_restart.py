@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starts the script again in the same process, as a rank of the job that is left.
+
+Under `hocket run`, the launcher thus keeps its processes, and the ranks need no rendezvous.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from pathlib import Path
+
+from ... import _handle
+from ..._comm import Comm
+from ..._library import library
+
+_FIRST_FOLDER = os.readlink("/proc/self/cwd")  # getcwd() fails in a deleted one
+
+
+def is_torchrun() -> bool:
+    return "TORCHELASTIC_RUN_ID" in os.environ
+
+
+def is_hocket_run() -> bool:
+    return "HOCKET_LAUNCH" in os.environ and not is_torchrun()
+
+
+def launcher() -> str:
+    """Returns what identifies the process that started this rank and restarts it, or ""."""
+    if is_torchrun():  # each agent creates a folder with a random name
+        folder = os.environ.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")[0]
+        return folder and f"{socket.gethostname()}:{folder}"
+    return os.environ.get("HOCKET_LAUNCH", "")
+
+
+def _own_words(name: str) -> list[str]:
+    """They are as at the start, whatever the script has changed."""
+    return os.fsdecode(Path("/proc/self", name).read_bytes()).split("\0")[:-1]
+
+
+def _endpoint(comm: Comm) -> tuple[str, int]:
+    routes = comm._handle.routes()
+    host = routes.address.decode().removeprefix("::ffff:") or "127.0.0.1"
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with socket.create_server((host, 0), family=family) as probe:
+        return host, probe.getsockname()[1]
+
+
+def at_exit(comm: Comm) -> None:
+    """A collective. The script's exit handlers run first, and end its loaders' workers."""
+    comm.barrier()  # opens the connection whose address rank 0 reads
+    host, port = comm.broadcast_object(None if comm.rank else _endpoint(comm))
+    hosts = [library().hold.hk_tool_host_of(comm._handle.at, r) for r in range(comm.ranks)]
+    variables = dict(word.partition("=")[::2] for word in _own_words("environ"))
+    variables.pop("HOCKET_JOIN", None)
+    for names, value in (
+        ("RANK HOCKET_RANK", comm.rank),
+        ("WORLD_SIZE HOCKET_RANKS", comm.ranks),
+        ("LOCAL_RANK", hosts[: comm.rank].count(hosts[comm.rank])),
+        ("LOCAL_WORLD_SIZE", hosts.count(hosts[comm.rank])),
+        ("MASTER_ADDR HOCKET_ADDR", host),
+        ("MASTER_PORT", port),
+    ):
+        variables.update({name: str(value) for name in names.split() if name in variables})
+    if len(set(hosts)) > 1:
+        variables.update(MASTER_ADDR=host, MASTER_PORT=str(port))
+    comm.barrier()
+
+    def execute() -> None:
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os.chdir(_FIRST_FOLDER)
+        os.execve(sys.executable, _own_words("cmdline"), variables)
+
+    _handle.exit_hooks.append(execute)

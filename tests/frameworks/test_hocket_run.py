@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Trainers under `hocket run`, on emulated hosts that share no folder. Needs root."""
+
+import os
+import re
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+import testbed
+import torch
+import trainer_job
+from job import Job, emulated, wait_until
+
+LIMIT_S = 300
+
+
+@pytest.fixture(scope="module", autouse=True)
+def hosts():
+    testbed.create(4)
+
+
+def start(job, host, framework, options, **variables):
+    hocket = Path(os.environ["HOCKET_LIBRARY"]).parent / "bin/hocket"
+    command = [hocket, "run", "-n", "1", "--min-ranks", "1", *options.split(), "--"]
+    (folder := job.folder / f"host{host}").mkdir(exist_ok=True)
+    command += ["sh", "-c", 'cd "$0" && exec "$@"', folder, sys.executable, trainer_job.__file__]
+    return job.start([*command, framework, "output", "slow"], variables, emulated(host))
+
+
+def begin(job, hosts, framework, **variables):
+    where = f"--nodes 3 --master {testbed.address(hosts[0])}:29500"
+    return [
+        start(job, h, framework, f"{where} --node {k}", **variables) for k, h in enumerate(hosts)
+    ]
+
+
+@pytest.mark.parametrize("framework", ["transformers", "lightning.pytorch"])
+def test_rank_0_is_lost_a_host_joins_and_all_stop(framework):
+    with Job({"HOCKET_REPLACE": "gloo", "OMP_NUM_THREADS": 1}) as job:
+        assert [p.wait(LIMIT_S) for p in begin(job, [0, 1, 2], framework)] == [0, 0, 0]
+        expected = torch.load(job.folder / "host0/output/weights.pt")
+
+    with Job({"HOCKET_REPLACE": "gloo", "OMP_NUM_THREADS": 1, "HOCKET_RUN": "a"}) as job:
+        gate = job.folder / "gate"  # on two ranks, step 5 waits for the new host
+        faults = {"FAULT": "0,backward,3,SIGKILL,3", "GATE": gate}
+        lost, *others = begin(job, [0, 1, 2], framework, **faults)
+        wait_until(lambda: "on 2 ranks" in others[0].output, timeout_s=LIMIT_S)
+        others.append(start(job, 3, framework, f"--join {testbed.address(1)}:29500", GATE=gate))
+        wait_until(lambda: "waiting to join" in others[2].output, timeout_s=LIMIT_S)
+        gate.touch()
+        wait_until(lambda: "on 3 ranks" in others[2].output, timeout_s=LIMIT_S)
+        for launcher in others:
+            launcher.signal(signal.SIGTERM)
+        assert all(launcher.wait(LIMIT_S) for launcher in [lost, *others])
+        again = begin(job, [0, 3, 2], framework)
+        assert [launcher.wait(LIMIT_S) for launcher in again] == [0, 0, 0]
+        torch.testing.assert_close(
+            torch.load(job.folder / "host0/output/weights.pt"), expected, rtol=0, atol=1e-6
+        )
+        steps = re.findall(r"^step (\d+)", others[1].output + again[2].output, re.M)
+        assert list(map(int, steps)) == list(range(1, trainer_job.STEPS + 1))
+
+
+@pytest.mark.parametrize("framework", ["transformers", "lightning.pytorch"])
+def test_a_rank_of_the_only_host_leaves(framework):
+    with Job({"HOCKET_REPLACE": "gloo", "OMP_NUM_THREADS": 1, "DEVICES": 3}) as job:
+        launcher = start(job, 0, framework, "-n 3", FAULT="0,update,3,SIGTERM,3")
+        assert launcher.wait(LIMIT_S) == 0
+        steps = re.findall(r"^step (\d+) on (\d) ranks, rank 0", launcher.output, re.M)
+        assert steps == [(str(k), "3" if k < 4 else "2") for k in range(1, trainer_job.STEPS + 1)]
+        assert not list(job.folder.glob("host0/output/_hocket*"))
