@@ -11,7 +11,7 @@ import socket
 import sys
 from pathlib import Path
 
-from ... import _handle
+from ... import _handle, _values
 from ..._comm import Comm
 from ..._library import library
 
@@ -31,7 +31,7 @@ def launcher() -> str:
     if is_torchrun():  # each agent creates a folder with a random name
         folder = os.environ.get("TORCHELASTIC_ERROR_FILE", "").rpartition("/attempt_")[0]
         return folder and f"{socket.gethostname()}:{folder}"
-    return os.environ.get("HOCKET_LAUNCH", "")
+    return _values.getenv("HOCKET_LAUNCH")
 
 
 def _own_words(name: str) -> list[str]:
