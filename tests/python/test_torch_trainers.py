@@ -3,14 +3,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import json
 import os
 import random
 import re
 import signal
 import subprocess
-import threading
-import time
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -176,45 +177,50 @@ def test_two_live_jobs_share_no_run(tmp_path: Path) -> None:
     assert opened.partial.exists()
 
 
-def _write_until_killed(rank: int, size: int, place: str, root: Path, seed: int) -> int:
-    """Each rank has its own disk. All die at a drawn time, unless the seed is negative."""
-    draws = random.Random(seed)
-    with hocket.init() as comm:
-        if seed >= 0:
-            delay = draws.random() * 0.06
-            threading.Timer(delay, os.kill, (os.getpid(), signal.SIGKILL)).start()
+def _die_at_file_operation(number: int) -> None:
+    left = itertools.count(number, -1)
+
+    def count(event: str, _: object) -> None:
+        if event.startswith(("open", "os.re", "os.rm", "os.mkdir")) and not next(left):
+            os.kill(os.getpid(), signal.SIGKILL)
+
+    sys.addaudithook(count)
+
+
+def _resume_on_own_disk(
+    rank: int, size: int, _place: str, root: Path, phase: str, seed: int
+) -> Any:
+    """One rank dies while it writes a checkpoint, or while that is copied."""
+    draws = random.Random(f"{phase} {seed}")
+    is_victim = rank == draws.randrange(size)
+    with contextlib.suppress(hocket.Broken), hocket.init() as comm:
+        if is_victim and phase == "copy":
+            _die_at_file_operation(draws.randrange(35))
         opened = _resume.open_run(comm, str(root / str(rank)), "a", None)
         step = opened.resumed.step if opened.resumed else 0
         for name in ("optimizer.pt", "model") if opened.resumed else ():
-            assert Path(opened.resumed.path, name).read_bytes() == b"%8d" % step * (1 << 18)
-    while seed >= 0 and rank == seed % size:
-        (partial := opened.partial / str(step := step + 1)).mkdir()
-        for name in "optimizer.pt", "model":
-            (partial / name).write_bytes(b"%8d" % step * (1 << 18))
-        _record.publish(partial, path := opened.record.folder / partial.name)
-        opened.record.add(Checkpoint(str(path), step, size, is_temporary=True))
-        (root / f"done{step}").touch()
-    time.sleep(seed >= 0)
-    return step
+            assert Path(opened.resumed.path, name).read_bytes() == b"%8d" % step * 10_000
+        comm.barrier()
+        for count in itertools.count() if is_victim and phase == "write" else ():
+            if count == 1:
+                _die_at_file_operation(draws.randrange(25))
+            (partial := opened.partial / str(step := step + 1)).mkdir()
+            for name in "optimizer.pt", "model":
+                (partial / name).write_bytes(b"%8d" % step * 10_000)
+            _record.publish(partial, path := opened.record.folder / partial.name)
+            opened.record.add(Checkpoint(str(path), step, size, is_temporary=True))
+        return step
 
 
 @pytest.mark.slow(after=0)
 def test_a_restart_finds_a_whole_checkpoint_after_kills(tmp_path: Path) -> None:
-    for seed in range(50 if os.environ.get("HOCKET_TEST_SAMPLE", "all") == "all" else 5):
-        for phase in seed, seed + 1000:  # the second dies while the first one's is copied
-            (place := tmp_path / f"place{phase}").mkdir()
-            ranks.run(3, place, _survive_peers, tmp_path, phase, lost=(0, 1, 2))
-        (place := tmp_path / f"check{seed}").mkdir()
-        (step,) = set(ranks.run(3, place, _write_until_killed, tmp_path, -1))
-        assert step >= max([0, *(int(file.name[4:]) for file in tmp_path.glob("done*"))])
-    assert step > 0
-
-
-def _survive_peers(*arguments: Any) -> None:
-    try:
-        _write_until_killed(*arguments)
-    except hocket.Broken:
-        time.sleep(1)
+    newest = 0
+    for seed in range(50 if os.environ.get("HOCKET_TEST_SAMPLE", "all") == "all" else 2):
+        for phase in "write", "copy", "check":
+            (place := tmp_path / f"{phase}{seed}").mkdir()
+            steps = ranks.run(3, place, _resume_on_own_disk, tmp_path, phase, seed, lost=(0, 1, 2))
+        assert steps == steps[:1] * 3 and steps[0] > newest
+        newest = steps[0]
 
 
 @pytest.mark.parametrize(("first", "now"), [(3, 2), (2, 3), (5, 1), (1, 4), (8, 7)])
