@@ -124,14 +124,31 @@ for sig in INT:130 TERM:143; do
     ended $sig ${sig#*:}
 done
 
-start twice -n 2 -- sh -c 'trap "" TERM; echo up >> "$0"; while :; do sleep 100; done' "$work/twice"
-until_true 10 lines_are "$work/twice" 2 || fail 'twice: ranks did not start'
-begun=$SECONDS
-kill -TERM $launcher
-until_true 5 grep -q 'ending the ranks' "$work/out" || fail 'twice: the first signal is not told'
-kill -TERM $launcher
-ended twice 143
-[ $((SECONDS - begun)) -lt 5 ] || fail 'twice: the second signal did not kill at once'
+deaf='trap "" TERM HUP; echo up >> "$0"; while [ -e "$0" ]; do sleep 0.02; done; echo has left'
+for second in INT:0 TERM:1; do
+    start twice -n 2 -- sh -c "$deaf" "$work/twice"
+    until_true 10 lines_are "$work/twice" 2 || fail 'twice: ranks did not start'
+    begun=$SECONDS
+    kill -TERM $launcher
+    until_true 5 grep -q 'ending the ranks' "$work/out" || fail 'twice: the first one is not told'
+    sleep ${second#*:}
+    kill -${second%:*} $launcher
+    ended twice 143
+    [ $((SECONDS - begun)) -lt 5 ] || fail "twice: $second did not kill at once"
+done
+
+# Slurm repeats its SIGTERM at once, and systemd may add SIGHUP.
+for options in '-n 1' '-n 1 --min-ranks 1'; do
+    start repeated $options -- sh -c "$deaf" "$work/repeated"
+    until_true 10 lines_are "$work/repeated" 1 || fail 'repeated: the rank did not start'
+    kill -TERM $launcher
+    until_true 5 grep -q 'signal 15' "$work/out" || fail 'repeated: the first one is not told'
+    for sig in CONT TERM HUP; do kill -$sig $launcher; done
+    sleep 0.1
+    rm "$work/repeated"
+    ended repeated 143
+    grep -q 'has left' "$work/out" || fail "repeated: the rank was killed with $options"
+done
 
 start gone -n 3 -- sh -c "$ranks" "$work/gone"
 until_true 10 lines_are "$work/gone" 3 || fail 'gone: ranks did not start'

@@ -51,10 +51,15 @@ static void end_job(launch_job *j, int code, int sig)
 
 static void on_stop_signal(launch_job *j, int sig)
 {
+    /* Slurm and timeout(1) send SIGTERM twice at once, and systemd may add SIGHUP. */
+    const uint64_t now_us = launch_clock_us();
+    j->signaled_us = hki_min(j->signaled_us, now_us);
+    const bool insists = sig == SIGINT || now_us >= j->signaled_us + LAUNCH_REPEAT_US;
     j->broken_off = true;
     /* A scheduler signals all processes, and a rank may have got it first. */
     if (!j->ending || j->code == TOOL_SIGNAL + sig) launch_flight_note_interrupt(j);
-    if (j->ending) return kill_all(j);
+    if (j->ending && insists) kill_all(j);
+    if (j->ending) return;
     fprintf(stderr, "%s: signal %d: %s (once more kills them)\n", j->o->name, sig,
             sig == SIGTERM && j->o->min_ranks ? "the ranks have 2 minutes to leave the job"
                                               : "ending the ranks");
@@ -459,7 +464,8 @@ int launch(const launch_options *o)
                     .started_ns = hki_now_ns(),
                     .limit_us = UINT64_MAX,
                     .blame_us = UINT64_MAX,
-                    .kill_us = UINT64_MAX};
+                    .kill_us = UINT64_MAX,
+                    .signaled_us = UINT64_MAX};
     j.ranks = tool_alloc((size_t)o->ranks * sizeof *j.ranks);
     j.failures = tool_alloc((size_t)(o->ranks + o->max_respawns) * sizeof *j.failures);
     j.polls = tool_alloc((size_t)(1 + 2 * o->ranks) * sizeof *j.polls);

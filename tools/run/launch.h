@@ -32,6 +32,7 @@
  * others have heard why. */
 #define LAUNCH_BLAME_US 2000000u
 #define LAUNCH_NOTICE_US 120000000u /* the grace period of SIGTERM with --min-ranks */
+#define LAUNCH_REPEAT_US 1000000U   /* within which further signals are the same request */
 #define LAUNCH_JOIN_PORT 2          /* after that of --master, and PyTorch's store */
 
 typedef struct launch_options {
@@ -100,6 +101,7 @@ typedef struct launch_job {
     bool broken_off;                      /* by a signal to the launcher or the time limit */
     int asked;                            /* the signal that asked the ranks to end */
     uint64_t limit_us, blame_us, kill_us; /* UINT64_MAX: never */
+    uint64_t signaled_us;                 /* of the first signal to end the job; likewise */
     uint64_t started_ns, grace_us;
     int signals;       /* signalfd */
     int exec_error[2]; /* pipe: errno of a rank that could not run the program */
