@@ -21,6 +21,9 @@ hki_board *hki_control_join_remote(const hki_joining *, hki_end *control, hki_bu
 /* Returns the round trip to the most distant peer of this process so far; 0 for NULL or a mock.
  * The kernel measures it, so it needs no link probe, and differs between ranks. */
 uint64_t hki_control_round_trip_us(hki_board *remote);
+/* Stops monitoring the path to a process without which the job continues. With the last process of
+ * a host, it forgets the faults of that host's paths. Accepts NULL or a mock. */
+void hki_control_exclude(hki_board *remote, uint64_t token);
 /* Takes over the bootstrap connection with a rank. Until a control link is up, only its end can
  * show the death of a process that cannot be dialed. `seal` may be NULL. */
 struct hki_seal;

@@ -27,9 +27,9 @@ static const hki_peer *own_peer(const hki_tcp_comm *c) { return c->peers[c->shap
 
 static bool is_monitored(const hki_tcp_comm *c, uint32_t rank)
 {
-    if (!c || c->peers[rank]->machine == own_peer(c)->machine || hki_tcp_process(c, rank)->exits ||
-        hki_tcp_process(c, rank)->state != HKI_PROCESS_OPEN)
-        return false;
+    if (!c || c->peers[rank]->machine == own_peer(c)->machine) return false;
+    const hki_remote_process *p = hki_tcp_process(c, rank);
+    if (p->exits || p->is_excluded || p->state != HKI_PROCESS_OPEN) return false;
     return c == c->control || (!c->failed && !hki_tcp_remote(c)->others[rank].lost_us);
 }
 
@@ -130,12 +130,40 @@ static void note_fault(hk_flight_path *p, hk_path_fault fault, uint64_t now_ns)
     p->fault = (uint16_t)fault;
 }
 
+static bool is_former_host(const hki_control *t, uint64_t machine)
+{
+    bool is_known = false;
+    for (const hki_remote_job *job = t->jobs; job; job = job->next)
+        for (uint32_t p = 0; p < job->tcp.shape.ranks; p++) {
+            if (job->peer[p].machine != machine) continue;
+            if (!job->tcp.processes[p].is_excluded) return false;
+            is_known = true;
+        }
+    return is_known;
+}
+
+static bool is_obsolete(const hki_control *t, const hk_flight_path *p)
+{
+    return is_former_host(t, p->from.machine) || is_former_host(t, p->to.machine);
+}
+
+void hki_remote_exclude(hki_control *t, uint64_t token)
+{
+    for (const hki_remote_job *job = t->jobs; job; job = job->next)
+        for (uint32_t p = 0; p < job->tcp.shape.ranks; p++)
+            job->tcp.processes[p].is_excluded |= job->peer[p].token == token;
+    for (size_t i = 0; t->tcp.end.recorder && i < HK_FLIGHT_PATHS; i++) {
+        hk_flight_path *p = &paths_of(t)[i];
+        if (p->fault && is_obsolete(t, p)) p->fault = HK_PATH_HEALTHY;
+    }
+}
+
 void hki_remote_on_path(hki_control *t, const void *payload)
 {
     hk_flight_path heard;
     memcpy(&heard, payload, sizeof heard);
     hki_path_sanitize(&heard);
-    if (!t->tcp.end.recorder || !heard.fault) return;
+    if (!t->tcp.end.recorder || !heard.fault || is_obsolete(t, &heard)) return;
     hk_flight_path *entry = paths_of(t) + HK_FLIGHT_OWN_PATHS;
     bool is_same = false;
     for (hk_flight_path *p = entry; !is_same && p < paths_of(t) + HK_FLIGHT_PATHS; p++) {

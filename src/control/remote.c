@@ -401,6 +401,11 @@ uint64_t hki_control_round_trip_us(hki_board *remote)
     return remote && remote->ops == &ops ? hki_remote_of(remote)->control->round_trip_us : 0;
 }
 
+void hki_control_exclude(hki_board *remote, uint64_t token)
+{
+    if (remote && remote->ops == &ops) hki_remote_exclude(hki_remote_of(remote)->control, token);
+}
+
 void hki_control_keep_bootstrap(hki_board *remote, uint32_t rank, int fd, hki_seal *seal)
 {
     const hki_remote *c = hki_remote_of(remote);

@@ -202,6 +202,8 @@ void hki_query_hide(hki_remote_job *, uint32_t process);
 /* ---- paths.c */
 /* Does nothing until a period has passed. */
 void hki_remote_sample_paths(hki_control *, uint64_t now_us);
+/* Implements hki_control_exclude. */
+void hki_remote_exclude(hki_control *, uint64_t token);
 void hki_remote_on_path(hki_control *, const void *payload);
 
 /* ---- reports.c */

@@ -12,7 +12,7 @@ import time
 import job
 import pytest
 from flight_jobs import BUILD, HOCKET, SCRIPTED_RANK, Job
-from isolation import hosts, isolated
+from isolation import hosts, isolated, shell
 
 ENDLESS = (BUILD / "bin/fault_tolerant", "--step-ms", 10, "--steps")
 
@@ -169,6 +169,28 @@ def test_a_recovered_job_that_finishes_has_not_failed():
         found = metrics(ranks)
         assert (found["state"], found["recoveries_total"]) == (["finished"], "1")
         assert (found["ranks_expected"], found["ranks_present"]) == ("3", "0")
+
+
+def start_on_hosts(ranks, **variables):
+    """Starts the example on the job's hosts, and returns once it runs."""
+    for r, host in enumerate(ranks.hosts):
+        own = ranks.environment(host) | ranks.rank_variables(r, len(ranks.hosts)) | variables
+        ranks.start([*ENDLESS, 10**6], own, ranks._place(host))
+    job.wait_until(lambda: ranks.ask("top"), lambda a: a and a["state"] == "running")
+
+
+@isolated
+def test_a_recovered_job_forgets_the_link_of_a_lost_host():
+    hosts(3)
+    with Job(hosts=[0, 1, 2]) as ranks:
+        start_on_hosts(ranks, HOCKET_HEARTBEAT_TIMEOUT="3s")
+        shell("ip -n host2 link set eth0 down")
+        job.wait_until(lambda: "without rank 2" in ranks.processes[0].output)
+        # The job has failed until its ranks have destroyed the old communicator.
+        found = job.wait_until(lambda: metrics(ranks), lambda m: m["state"] != ["failed"])
+        assert found["state"] == ["running"] and "link_fault" not in found
+        answer = ranks.ask("why")
+        assert answer["cause"] == "none" and events(answer) == ["start", "failure", "recovery"]
 
 
 @pytest.mark.unsanitized

@@ -195,6 +195,10 @@ static void abandon(grow_call *g, bool was_decided)
     if (g->next->membership)
         hki_pair_exclude_from(g->next->membership, g->old ? g->old->routes.shape.ranks : 0);
     hki_lock_take(&g->next->engine->lock);
+    const hki_routes *routes = &g->next->routes;
+    if (g->old && g->was_job)
+        for (uint32_t r = g->old->routes.shape.ranks; r < routes->shape.ranks; r++)
+            hki_control_exclude(routes->remote, routes->peers[r]->token);
     if (g->old && g->old->membership)
         hki_membership_abandon(g->old->membership, g->next->peer_block);
     hki_lock_give(&g->next->engine->lock);

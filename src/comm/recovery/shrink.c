@@ -345,6 +345,14 @@ static void record_as_job(const hk_comm *comm, uint32_t lost, const char *ranks)
     hki_comm_log_members(comm, HK_FLIGHT_RECOVERY, change);
 }
 
+static void release_former_members(const shrink_call *s)
+{
+    const hki_routes *routes = &s->old->routes;
+    for (uint32_t r = 0; r < s->m->n; r++)
+        if (!hki_id_set_has(&s->proposal.members, s->m->member[r].id))
+            hki_control_exclude(routes->remote, routes->peers[r]->token);
+}
+
 static void commit(shrink_call *s, hk_agreement *agreement)
 {
     hki_membership *m = s->m;
@@ -368,6 +376,7 @@ static void commit(shrink_call *s, hk_agreement *agreement)
         HKI_LOG(WARN, COLL, m->self, "continuing with %u of %u ranks, without rank%s %s",
                 m->n - lost.count, m->n, lost.count > 1 ? "s" : "", text);
     hki_lock_take(&m->engine->lock);
+    if (s->was_job) release_former_members(s);
     hki_membership_commit(m, &s->proposal.members, s->next->peer_block);
     s->next->membership = m;
     s->old->membership = NULL;

@@ -27,6 +27,7 @@ typedef struct hki_remote_process {
     bool unannounced;          /* a stream from it arrived whole, and ended without a goodbye */
     bool has_broken;           /* a link to it broke without a goodbye */
     bool is_hidden;            /* from status queries, which cannot reach it */
+    bool is_excluded;          /* the job has continued without it */
     uint64_t reset_us;    /* a link to it broke that can reopen; a new control link clears it */
     uint64_t redialed_us; /* the control link was first checked after that */
     /* It owes the reply to a heartbeat since `asked_us`. Somebody here last waited for it at
