@@ -166,6 +166,22 @@ static void withdraw(hk_comm *comm)
         hki_engine_wait(comm->engine, reaches_all, remote, hki_now_us() + HKI_REPORT_US);
 }
 
+/* Lets the ranks that stay tell an orderly leave from a failure. 143 is the exit code of SIGTERM.
+ */
+static void announce_leave(hk_comm *comm)
+{
+    const hk_flight_header *h = &comm->engine->recorder.record->header;
+    const hki_failure_report *report = &comm->failure.report;
+    const bool raises = *h->exception && h->now.calls <= h->exception_calls + HK_FLIGHT_FEW_CALLS &&
+                        strstr(h->exception, "SystemExit: 143") != h->exception;
+    const bool has_left = report->status == HK_PEER_LEFT || comm->failure.has_left;
+    const bool has_erred = raises || (report->status && !has_left &&
+                                      report->culprit == comm->routes.shape.rank);
+    if (comm->routes.remote) comm->routes.remote->has_erred = has_erred;
+    if (!has_erred && !comm->replaced && h->job == comm->routes.shape.uid)
+        atomic_store(&hki_segment_head_of(comm->engine->segment->base)->left_uid, h->job);
+}
+
 /* Nothing else is left that knows it when the ranks meet again. */
 static void remember_who_was_lost(const hki_routes *routes)
 {
@@ -180,6 +196,7 @@ hk_status hki_comm_destroy(hk_comm *comm)
 {
     hki_engine *e = comm->engine;
     hki_lock_take(&e->lock);
+    announce_leave(comm);
     e->draining++;
     if (!drain(comm)) withdraw(comm);
     e->draining--;

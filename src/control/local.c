@@ -203,6 +203,6 @@ hki_board *hki_control_join_local(const hki_joining *j)
         hki_free(b);
         return NULL;
     }
-    b->board = (hki_board){&ops, b->area.bulletin, &hki_transport_shm, &b->area, false};
+    b->board = (hki_board){&ops, b->area.bulletin, &hki_transport_shm, &b->area, false, false};
     return &b->board;
 }

@@ -117,6 +117,7 @@ static bool on_group_frame(hki_remote *c, uint32_t rank, hki_link *l, const hki_
     case HKI_FRAME_GOODBYE:
         l->goodbye |= l->comm == &c->tcp;
         c->others[rank].has_withdrawn |= f->fingerprint != 0;
+        c->others[rank].has_erred |= f->fingerprint == 2;
         hki_remote_record_leave(c, rank);
         return true;
     default:
@@ -261,7 +262,8 @@ static void say_goodbye(hki_remote *c, uint32_t rank, hki_link *l, uint64_t told
 {
     if (!hki_link_takes_notes(l)) return;
     hki_remote_send_calls(c, rank, l, told, false); /* a straggler learns which call was the last */
-    const hki_frame goodbye = {.kind = HKI_FRAME_GOODBYE, .fingerprint = c->board.withdraws};
+    const hki_frame goodbye = {.kind = HKI_FRAME_GOODBYE,
+                               .fingerprint = (uint64_t)c->board.withdraws << c->board.has_erred};
     hki_remote_note(c, rank, l, &goodbye, NULL);
 }
 
@@ -315,6 +317,7 @@ static unsigned status(hki_board *b, uint32_t rank, uint64_t now_us)
     unsigned flags = p->exits ? HKI_EXITS | p->exit_code : 0;
     if (c->others[rank].lost_us || p->state == HKI_PROCESS_REFUSED) flags |= HKI_HAS_ENDED;
     if (c->others[rank].has_withdrawn) flags |= HKI_HAS_WITHDRAWN;
+    if (c->others[rank].has_erred) flags |= HKI_HAS_ERRED;
     if (p->unannounced) flags |= HKI_IS_UNANNOUNCED;
     if (c->others[rank].disconnected) flags |= HKI_IS_DISCONNECTED;
     if (p->reset_us && (!l || l->state == HKI_DIALING || l->state == HKI_CLOSED))
@@ -443,7 +446,7 @@ hki_board *hki_control_join_remote(const hki_joining *j, hki_end *control, hki_b
     hki_remote_job *job = hki_job_join((hki_control *)control, j, &is_new);
     hki_remote *c = job ? hki_alloc(sizeof *c) : NULL;
     if (!c) return NULL;
-    c->board = (hki_board){&ops, own, &hki_transport_tcp, &c->tcp, false};
+    c->board = (hki_board){&ops, own, &hki_transport_tcp, &c->tcp, false, false};
     c->control = (hki_control *)control;
     c->job = job;
     c->tcp = (hki_tcp_comm){.tcp = &c->control->tcp, .control = &job->tcp, .shape = *j->shape};

@@ -20,6 +20,7 @@ typedef struct hki_remote_peer {
     bool joined;          /* it has sent a control frame for this communicator */
     bool left;            /* it said goodbye */
     bool has_withdrawn;   /* see hki_board.withdraws */
+    bool has_erred;       /* see hki_board.has_erred */
     bool disconnected;    /* it has sent a final RESET: it lives, but the pair cannot continue */
     bool told_end;        /* the failure report went out on the control link */
     uint64_t lost_us;     /* a link to it broke, or it left */

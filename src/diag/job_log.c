@@ -45,7 +45,7 @@ void hki_job_log_add(hki_flight_record *r, hk_flight_event_kind kind, uint32_t k
 {
     hk_flight_log *log = &r->context.log;
     hk_flight_event *e = log->events.at, *end = e + HK_FLIGHT_EVENTS;
-    while (e < end && e->kind && (e->kind != kind || e->key != key))
+    while (e < end && e->kind && !hki_job_log_is_event(e, kind, key))
         e++;
     if (e == end) {
         hk_flight_event *dropped = first_of(log, HK_FLIGHT_STALL) ?: log->events.at + 1;
@@ -53,6 +53,7 @@ void hki_job_log_add(hki_flight_record *r, hk_flight_event_kind kind, uint32_t k
         e->kind = 0;
     }
     if (!e->kind) *e = (hk_flight_event){hki_unix_ns() - age_ns, kind, key, ""};
+    e->kind = kind;
     char text[sizeof e->text];
     va_list args;
     va_start(args, format);

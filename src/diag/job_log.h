@@ -16,6 +16,12 @@ __attribute__((format(printf, 5, 6))) void hki_job_log_add(hki_flight_record *,
                                                            ...);
 bool hki_job_log_has(const hk_flight_log *, hk_flight_event_kind);
 
+static inline bool hki_job_log_is_event(const hk_flight_event *e, uint32_t kind, uint32_t key)
+{
+    return e->key == key && (e->kind == HK_FLIGHT_LEAVE ? HK_FLIGHT_FAILURE : e->kind) ==
+                                (kind == HK_FLIGHT_LEAVE ? HK_FLIGHT_FAILURE : kind);
+}
+
 /* Fixes the job's identity, before a shrink or grow changes its communicator. */
 static inline void hki_job_log_keep_id(hki_flight_record *r)
 {

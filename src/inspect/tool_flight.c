@@ -105,6 +105,14 @@ HK_API void hk_tool_flight_versions(const char *text)
     hki_monitor_unlock(e);
 }
 
+HK_API void hk_tool_flight_step(uint64_t step)
+{
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    e->recorder.record->history.step = step;
+    hki_monitor_unlock(e);
+}
+
 HK_API size_t hk_tool_flight_stop(const char *text, void *saved, size_t capacity)
 {
     hki_engine *e = capacity < sizeof(hk_flight_events) ? NULL : hki_monitor_lock();

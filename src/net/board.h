@@ -35,7 +35,8 @@ enum {
     HKI_IS_REFUSING = 1 << 13,     /* its port refuses, which may not yet prove a loss */
     HKI_IS_BLOCKED = 1 << 14,    /* it could never be dialed, and has not connected back as asked */
     HKI_STAYS_BLOCKED = 1 << 15, /* and its port refuses, and it has had enough time */
-    HKI_HAS_WITHDRAWN = 1 << 16  /* it has left with hki_board.withdraws */
+    HKI_HAS_WITHDRAWN = 1 << 16, /* it has left with hki_board.withdraws */
+    HKI_HAS_ERRED = 1 << 17      /* and with hki_board.has_erred */
 };
 
 /* Only the local side has `needed`, and only the remote one `tell_wait` and all after `leave`.
@@ -100,6 +101,7 @@ struct hki_board {
     const hki_transport *transport; /* moves the data to the same ranks */
     void *context;                  /* of that transport */
     bool withdraws; /* for `leave`: this rank has joined no successor of the communicator */
+    bool has_erred; /* likewise: it withdraws because of an error */
 };
 
 static inline bool hki_board_has_ended(hki_board *remote, uint32_t rank)

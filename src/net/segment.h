@@ -43,6 +43,7 @@ typedef struct hki_segment_head {
 #define HKI_THREAD_EXITED 2u /* or the rank is a thread, and has destroyed its last one */
     _Atomic uint32_t looks;  /* grows whenever the owner looks after others: it runs */
     uint64_t address;        /* of this head in the owner; 0: the owner fetches no messages */
+    _Atomic uint64_t left_uid; /* of the job's communicator, once the owner leaves it in order */
     _Alignas(HKI_LINE) _Atomic uint32_t
         asleep; /* threads of the owner that sleep and want the bell rung */
     _Atomic uint64_t front_uid; /* of the communicator that has `front`; 0: none */

@@ -171,19 +171,19 @@ def test_a_recovered_job_that_finishes_has_not_failed():
         assert (found["ranks_expected"], found["ranks_present"]) == ("3", "0")
 
 
-def start_on_hosts(ranks, **variables):
-    """Starts the example on the job's hosts, and returns once it runs."""
+def start_on_hosts(ranks, variables):
+    """Starts the example on the job's hosts, and returns once it trains."""
     for r, host in enumerate(ranks.hosts):
-        own = ranks.environment(host) | ranks.rank_variables(r, len(ranks.hosts)) | variables
+        own = ranks.environment(host) | ranks.rank_variables(r, len(ranks.hosts)) | variables(r)
         ranks.start([*ENDLESS, 10**6], own, ranks._place(host))
-    job.wait_until(lambda: ranks.ask("top"), lambda a: a and a["state"] == "running")
+    job.wait_until(lambda: "f64[32]" in ranks.hocket("why", "--verbose", code=None))
 
 
 @isolated
 def test_a_recovered_job_forgets_the_link_of_a_lost_host():
     hosts(3)
     with Job(hosts=[0, 1, 2]) as ranks:
-        start_on_hosts(ranks, HOCKET_HEARTBEAT_TIMEOUT="3s")
+        start_on_hosts(ranks, lambda _: {"HOCKET_HEARTBEAT_TIMEOUT": "3s"})
         shell("ip -n host2 link set eth0 down")
         job.wait_until(lambda: "without rank 2" in ranks.processes[0].output)
         # The job has failed until its ranks have destroyed the old communicator.
@@ -191,6 +191,55 @@ def test_a_recovered_job_forgets_the_link_of_a_lost_host():
         assert found["state"] == ["running"] and "link_fault" not in found
         answer = ranks.ask("why")
         assert answer["cause"] == "none" and events(answer) == ["start", "failure", "recovery"]
+
+
+@pytest.mark.parametrize("keys", ["aaa", "abc"], ids=["one host", "three hosts"])
+def test_an_orderly_leave_is_no_failure(keys):
+    with Job(ranks=3) as ranks:
+        start_on_hosts(ranks, lambda r: {"HOCKET_HOST_KEY": keys[r]})
+        ranks.processes[0].signal(signal.SIGTERM)
+        job.wait_until(lambda: "without rank 0" in ranks.processes[1].output)
+        answer = job.wait_until(lambda: ranks.ask("why"), lambda a: a["state"] == "running")
+        assert events(answer) == ["start", "leave", "recovery"]
+        assert answer["history"][1]["text"] == "rank 0 left the job"
+
+
+LEAVER = """
+import sys, hocket
+comm = hocket.init()
+comm.barrier()
+try:
+    if comm.rank:
+        sys.exit(int(sys.argv[1]))
+    comm.barrier()
+except hocket.PeerLeft:
+    comm = comm.shrink()[0]
+finally:
+    comm.destroy()
+"""
+
+
+@pytest.mark.unsanitized
+@pytest.mark.parametrize(
+    ("code", "ranks_per_host", "event"),
+    [(143, 2, "leave"), (143, 1, "leave"), (1, 2, "failure"), (1, 1, "failure")],
+)
+def test_a_rank_that_leaves_with_an_error_has_failed(code, ranks_per_host, event):
+    with Job() as ranks:
+        command = [HOCKET, "run", "-n", 2, "--min-ranks", 1, "--ranks-per-host", ranks_per_host]
+        command += ["--", sys.executable, "-c", LEAVER, code]
+        assert ranks.start(command, ranks.environment()).wait() == 0
+        assert events(ranks.ask("why")) == ["start", event, "recovery", "end"]
+
+
+@pytest.mark.unsanitized
+def test_a_job_whose_ranks_all_leave_on_notice_has_not_failed():
+    program = "import hocket; c = hocket.init(); c.barrier(); c.destroy(); raise SystemExit(143)"
+    with Job() as ranks:
+        command = [HOCKET, "run", "-n", 1, "--", sys.executable, "-c", program]
+        assert ranks.start(command, ranks.environment()).wait() == 143
+        found = metrics(ranks)
+        assert found["state"] == ["interrupted"] and "step" not in found
 
 
 @pytest.mark.unsanitized

@@ -4,7 +4,9 @@
 import contextlib
 import multiprocessing
 import os
+import re
 import signal
+import subprocess
 import sys
 import time
 
@@ -96,14 +98,22 @@ def leaving(rank, ranks, place, notices, kind):
         "local SGD",
     ],
 )
-def test_a_rank_leaves_after_its_step(tmp_path, notices, kind, counts):
+def test_a_rank_leaves_after_its_step(tmp_path, notices, kind, counts, build, monkeypatch):
     (tmp_path / "alone").mkdir()
     ((_, expected),) = run(1, tmp_path / "alone", leaving, {}, kind)
+    monkeypatch.setenv("HOCKET_FLIGHT_RECORDER", str(tmp_path))
     for count, (steps, outcome) in zip(counts, run(3, tmp_path, leaving, notices, kind)):
         assert steps == list(range(count))
         assert (outcome == TERMINATED) == (count < STEPS)
         if count == STEPS and kind != "local":
             assert outcome == pytest.approx(expected, abs=1e-9)
+    history, metrics = (
+        subprocess.check_output([build / "bin/hocket", *arguments], text=True)
+        for arguments in (["why", "--json"], ["top", "--prometheus"])
+    )
+    assert '"event": "failure"' not in history
+    assert ('"event": "leave"' in history) == (min(counts) < STEPS)
+    assert re.findall(r"hocket_job_step\{.*\} (.*)", metrics) == [str(max(counts))]
 
 
 def waiting_to_join(rank, ranks, place):

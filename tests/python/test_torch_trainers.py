@@ -89,6 +89,7 @@ def test_a_restart_continues_the_history(number, cause, tmp_path, build, monkeyp
     assert [e["event"] for e in second["history"]] == ["start", *stop, "recovery", *stop, "end"]
     assert re.match("2 ranks on 1 host, restarted at step [34]", second["history"][4]["text"])
     assert re.findall(r"ranks_expected\{.*\} (.*)", hocket("top", "--prometheus")) == ["3"]
+    assert re.search(r"hocket_job_step\{.*\} [1-9]", hocket("top", "--prometheus"))
 
 
 def _start_sharded(rank: int, size: int, place: str) -> None:

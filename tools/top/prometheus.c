@@ -83,7 +83,7 @@ static void write_family(FILE *to, const char *family, const char *name, const c
             name, strstr(name, "_total") ? "counter" : "gauge");
 }
 
-enum { INFO, STATE, START, EXPECTED, PRESENT, RECOVERIES, COMMUNICATION, FAULT, JOB_METRICS };
+enum { INFO, STATE, START, EXPECTED, PRESENT, RECOVERIES, STEP, COMMUNICATION, FAULT, JOB_METRICS };
 
 static const struct {
     const char *name, *help;
@@ -94,6 +94,7 @@ static const struct {
     [EXPECTED] = {"ranks_expected", "The most ranks that it has had."},
     [PRESENT] = {"ranks_present", "Its ranks now, less those that are known to be lost."},
     [RECOVERIES] = {"recoveries_total", "How often it has continued after a failure."},
+    [STEP] = {"step", "The training steps that it has finished."},
     [COMMUNICATION] = {"communication_ratio", "Recent share of time spent waiting for it."},
     [FAULT] = {"link_fault", "1 while a network link has this fault."},
 };
@@ -110,12 +111,16 @@ static double job_value_of(int metric, const cause *c)
         measured += computing >= 0;
         blocked += computing >= 0 ? 1 - computing : 0;
     }
+    uint64_t step = 0;
+    for (const flight_rank *r = job->ranks; r < job->ranks + job->n; r++)
+        if (r->record) step = hki_max(step, r->record->history.step);
     const hk_flight_events *events = &job->log->events;
     const double values[JOB_METRICS] = {[INFO] = 1,
                                         [START] = (double)job->started_unix_ns / 1e9,
                                         [EXPECTED] = (double)hki_max(events->most_ranks, job->size),
                                         [PRESENT] = present,
                                         [RECOVERIES] = events->recoveries,
+                                        [STEP] = step ? (double)step : -1,
                                         [COMMUNICATION] = measured ? blocked / measured : -1,
                                         [FAULT] = job->running && c->network.fault ? 1 : -1};
     return values[metric];

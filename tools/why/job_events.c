@@ -2,16 +2,18 @@
 #include "why/job_events.h"
 
 #include "common/output.h"
+#include "diag/job_log.h"
 #include "why/lines.h"
 
+#include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
 const char *const job_state_names[JOB_STATES] = {"starting", "running",     "stalled",
                                                  "failed",   "interrupted", "finished"};
-static const char *const kind_names[] = {"",         "start", "stall", "failure",
-                                         "recovery", "join",  "stop",  "end"};
+static const char *const kind_names[] = {"",     "start", "stall", "failure", "recovery",
+                                         "join", "stop",  "leave", "end"};
 
 /* Returns whether a late rank is at work, as on a checkpoint or an evaluation. */
 static bool is_working(const cause *c)
@@ -31,7 +33,9 @@ job_state job_state_of(const cause *c)
 {
     if (c->finding == FOUND_FINISHED) return JOB_FINISHED;
     if (c->finding == FOUND_STILL_RUNNING) return JOB_RUNNING;
-    if (c->finding == FOUND_INTERRUPTED) return JOB_INTERRUPTED;
+    if (c->finding == FOUND_INTERRUPTED ||
+        (c->finding == FOUND_LATE_EXIT_CODE && c->number == TOOL_SIGNAL + SIGTERM))
+        return JOB_INTERRUPTED;
     if (!c->latest->running || c->failure || c->kind == CAUSE_DIED) return JOB_FAILED;
     if (!c->job->header->now.calls && flight_starting_ns(c->job->ranks->record))
         return JOB_STARTING;
@@ -56,7 +60,7 @@ static hk_flight_event *merge_events(const cause *c, size_t *n)
         for (size_t i = 0; r->record && i < HK_FLIGHT_EVENTS; i++) {
             const hk_flight_event *e = &r->record->context.log.events.at[i];
             size_t k = 0;
-            while (k < *n && (all[k].kind != e->kind || all[k].key != e->key))
+            while (k < *n && !hki_job_log_is_event(&all[k], e->kind, e->key))
                 k++;
             if (e->kind && k == *n) all[(*n)++] = *e;
         }

@@ -37,6 +37,8 @@ HK_API void hk_tool_flight_exit(int code);
 HK_API void hk_tool_flight_exception(const char *text);
 /* Adds the versions of a runtime or framework to the record, unless it has them. */
 HK_API void hk_tool_flight_versions(const char *text);
+/* Records how many training steps the job has finished. */
+HK_API void hk_tool_flight_step(uint64_t step);
 /* Logs that the ranks exit for a restart, and copies the job's id and history to `saved`. Returns
  * their size, or 0 if there is no job or they do not fit. */
 HK_API size_t hk_tool_flight_stop(const char *text, void *saved, size_t capacity);

@@ -14,8 +14,9 @@ typedef enum hk_flight_event_kind {
     HK_FLIGHT_FAILURE,
     HK_FLIGHT_RECOVERY,
     HK_FLIGHT_JOIN,
-    HK_FLIGHT_STOP, /* the ranks exit, for their launcher to restart them */
-    HK_FLIGHT_END   /* only readers add it */
+    HK_FLIGHT_STOP,  /* the ranks exit, for their launcher to restart them */
+    HK_FLIGHT_LEAVE, /* replaces the failure with its key, which was only an orderly leave */
+    HK_FLIGHT_END    /* only readers add it */
 } hk_flight_event_kind;
 
 typedef struct hk_flight_event {

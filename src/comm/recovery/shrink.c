@@ -345,12 +345,44 @@ static void record_as_job(const hk_comm *comm, uint32_t lost, const char *ranks)
     hki_comm_log_members(comm, HK_FLIGHT_RECOVERY, change);
 }
 
-static void release_former_members(const shrink_call *s)
+/* Returns whether the rank has destroyed the communicator, and not because of an error. */
+static bool has_left_in_order(const shrink_call *s, uint32_t rank)
 {
     const hki_routes *routes = &s->old->routes;
-    for (uint32_t r = 0; r < s->m->n; r++)
-        if (!hki_id_set_has(&s->proposal.members, s->m->member[r].id))
-            hki_control_exclude(routes->remote, routes->peers[r]->token);
+    const hki_peer *peer = routes->peers[rank];
+    const hk_flight_failure *first = &s->m->engine->recorder.record->header.failure;
+    if (first->status && first->status != HK_PEER_LEFT && first->status != HK_ABORTED) return false;
+    if (hki_routes_local(routes, rank))
+        return peer->view && atomic_load(&peer->view->head->left_uid) == routes->shape.uid;
+    return (hki_peer_status(routes, rank, 0) & (HKI_HAS_WITHDRAWN | HKI_HAS_ERRED)) ==
+           HKI_HAS_WITHDRAWN;
+}
+
+/* Only its goodbye tells why a rank on another host has left. It follows the failure at once. */
+static void await_reason(const shrink_call *s)
+{
+    const hki_failure_report *report = &s->old->failure.report;
+    if (report->status != HK_PEER_LEFT || hki_routes_local(&s->old->routes, report->culprit) ||
+        hki_membership_trusts(s->m, report->culprit))
+        return;
+    const uint64_t until_us = hki_now_us() + GOODBYE_US;
+    while (!has_withdrawn(s, report->culprit) && hki_now_us() < until_us)
+        hki_sleep_us(-1, 1000);
+}
+
+static void release_former_members(const shrink_call *s, uint32_t lost, const char *ranks)
+{
+    const hki_routes *routes = &s->old->routes;
+    hki_flight_record *record = s->m->engine->recorder.record;
+    uint32_t left = 0;
+    for (uint32_t r = 0; r < s->m->n; r++) {
+        if (hki_id_set_has(&s->proposal.members, s->m->member[r].id)) continue;
+        left += has_left_in_order(s, r);
+        hki_control_exclude(routes->remote, routes->peers[r]->token);
+    }
+    if (left && left == lost)
+        hki_job_log_add(record, HK_FLIGHT_LEAVE, record->context.log.events.recoveries, 0,
+                        "rank%s %s left the job", left > 1 ? "s" : "", ranks);
 }
 
 static void commit(shrink_call *s, hk_agreement *agreement)
@@ -375,8 +407,9 @@ static void commit(shrink_call *s, hk_agreement *agreement)
     if (lost.count && s->next->routes.shape.rank == 0)
         HKI_LOG(WARN, COLL, m->self, "continuing with %u of %u ranks, without rank%s %s",
                 m->n - lost.count, m->n, lost.count > 1 ? "s" : "", text);
+    if (s->was_job) await_reason(s);
     hki_lock_take(&m->engine->lock);
-    if (s->was_job) release_former_members(s);
+    if (s->was_job) release_former_members(s, lost.count, text);
     hki_membership_commit(m, &s->proposal.members, s->next->peer_block);
     s->next->membership = m;
     s->old->membership = NULL;

@@ -31,7 +31,7 @@
  *   text at offset 12.
  * - 4 GOODBYE. The communicator was destroyed. Extra: 1 announces process exit, with the exit
  *   code as sequence number. Fingerprint: 1 if the sender has neither shrunk nor grown it, so
- *   that it counts toward no quorum.
+ *   that it counts toward no quorum; 2 if, moreover, an error has made it leave.
  * - 5 WAIT. The sender is blocked. Sent every 200 ms and on change; with more than 8 ranks, only
  *   to peers that requested a heartbeat in the last second. Extra: the rank it ultimately waits
  *   for.

@@ -23,6 +23,7 @@ from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from ... import _errors, _recovery
 from ..._comm import Comm
+from ..._library import library
 from .._errors import BY_STATUS
 from ..backend._group import abort_all_groups, all_backends
 from ..diagnosis._checksums import Ranks
@@ -323,6 +324,7 @@ class FaultTolerant:
                 return
             if not self._blocks:
                 reject("use `with` exactly once in each iteration of steps()")
+            library().free.hk_tool_flight_step(step + 1)
             with self._catching():
                 self._end_step(step)
             if self._failure is not None:

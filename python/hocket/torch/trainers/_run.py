@@ -186,6 +186,7 @@ class Run:
     def end_step(self, step: int) -> None:
         """Call it when the optimizer, the scheduler and the counter have all advanced."""
         self.step, self._step_start, self._is_torn = step, None, False
+        library().free.hk_tool_flight_step(step)
 
     def poll(self) -> None:
         """Does not return after a notice, or a failure that is known."""
