@@ -129,6 +129,8 @@ def test_which_checkpoint_resumes(tmp_path: Path) -> None:
     (tmp_path / "a3").write_text("another job's")
     with pytest.raises(hocket.Unsupported, match="another run has overwritten"):
         _open(tmp_path, "a")
+    record.expect_rewrite(tmp_path / "a3")
+    assert _open(tmp_path, "a").resumed.step == 3
     assert _open(tmp_path, "a", "other").resumed is None
 
 

@@ -227,6 +227,8 @@ class _FitRun(Run):
             self._save_file(checkpoint, path, *arguments, **options)
             return
         file = Path(path).absolute()
+        if self._has_begun and self.rank == 0:
+            self.record.expect_rewrite(file)
         _record.write_whole(file, lambda p: self._save_file(checkpoint, p, *arguments, **options))
         if self._has_begun and self.rank == 0 and "optimizer_states" in checkpoint:
             self.record.add(Checkpoint(str(file), checkpoint["global_step"], self.ranks))

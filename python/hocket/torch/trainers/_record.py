@@ -212,6 +212,12 @@ class Record:
     def forget(self) -> None:
         self._file.unlink(missing_ok=True)
 
+    def expect_rewrite(self, path: Path) -> None:
+        """Call it before this run replaces a file, so that a kill leaves no wrong digest."""
+        if (newest := self.newest()) and newest.path == str(path):
+            text = json.dumps([self._recorded_origin, self._periodic, newest._replace(digest="")])
+            write_whole(self._file, lambda partial: partial.write_text(text))
+
     def add(self, checkpoint: Checkpoint) -> None:
         previous = self.newest()
         if not checkpoint.is_temporary:

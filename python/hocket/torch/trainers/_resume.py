@@ -69,7 +69,7 @@ def _look(record: Record, launchers: set[str], partial: Path) -> _Found:
     if not record.acquire(launchers):
         return _Found(f"another job is training the run in {record.folder}: give each its own name")
     newest = record.resumable()
-    if newest and not _record.is_unchanged(newest):
+    if newest and Path(newest.path).parent != record.folder and not _record.is_unchanged(newest):
         return _Found(
             f"another run has overwritten {newest.path}: give each its own output folder. To start "
             f"anew, delete {record.folder}"
