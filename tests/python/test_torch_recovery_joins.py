@@ -76,19 +76,26 @@ def setting_up(_rank, _ranks, place, name, given, expected):
         dist.barrier(group)
         assert (group.rank(), group.size(), dist.new_subgroups(1)[0].size()) == (1, 2, 1)
         assert dist.new_group([0]) == dist.GroupMember.NON_GROUP_MEMBER
-    with pytest.warns(UserWarning, match="assumes that all ranks pass") as caught:
-        dist.all_reduce(total := torch.tensor([5]))
-        dist.all_reduce(most := torch.tensor([5]), dist.ReduceOp.MAX)
-        dist.broadcast(most, 0)
-        dist.broadcast_object_list(names := ["run", {"seed": 1}])
-        dist.all_gather_object(gathered := [None] * ranks, "own")
-    assert len(caught) >= 5 and (total, most) == (5 * ranks, 5)
-    assert names == ["run", {"seed": 1}] and gathered == ["own"] * ranks
-    with warning_texts():
-        for _ in range(2):
-            model(torch.ones(4).double()).sum().backward()
-    assert model.module.bias.grad.tolist() == pytest.approx([2] * 4)
+    total, alone = torch.tensor([5]), dist.new_group([rank])
+    dist.all_reduce(total, group=alone)
+    dist.broadcast(total, rank)
+    dist.reduce(total, 0)
+    dist.gather(total)
+    assert total == 5
+    hocket.torch.check_replicas(model)
+    with torch.no_grad():
+        model(x := torch.ones(4).double())
+    communicating = DistributedDataParallel(linear())
+    communicating.module.register_forward_hook(lambda *_: dist.broadcast(total, 0))
     for call in (
+        lambda: dist.all_reduce(total),
+        lambda: dist.all_reduce(total, dist.ReduceOp.MAX),
+        lambda: dist.reduce(total, rank),
+        lambda: dist.broadcast(total, 0),
+        lambda: dist.broadcast_object_list(["run"]),
+        lambda: dist.all_gather_object([None] * ranks, "own"),
+        lambda: communicating(x),
+        lambda: model(x).sum().backward(),
         lambda: dist.broadcast_object_list([None]),
         lambda: dist.recv(total, 0),
         lambda: dist.scatter(total),

@@ -212,7 +212,7 @@ FRAMES = {
     "object_broadcast": Frame(
         f"{_C10D}:broadcast_object_list",
         ("object_list",),
-        "In the set-up of a joining process, only this rank's objects can be the result.",
+        "In the set-up of a joining process, Lightning's profiler keeps its own folder.",
     ),
     "sampler": Frame(
         f"{_SAMPLER}.__iter__",

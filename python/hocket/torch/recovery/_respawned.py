@@ -5,9 +5,9 @@ The running ranks are past the collectives of the program's set-up, such as DDP'
 
 The process sees the job's first size and is never rank 0. If that size is 1, it is rank 1 of 2.
 
-DDP's constructor, LocalSGD, barrier, new_group, new_subgroups and send return at once. Reductions,
-gathers and broadcasts warn, and act as if all ranks had passed this one's values.
-broadcast_object_list into None, recv, scatter, reduce_scatter and all_to_all raise Unsupported.
+A call returns at once if it gives this rank no data from another, as barrier, new_group and send
+do. So do the calls by which DDP and LocalSGD compare or copy rank 0's state, because the job will
+send its own. All other calls raise Unsupported.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ import os
 import pickle
 import sys
 import traceback
-import warnings
 from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
 from urllib.parse import parse_qsl, urlparse
@@ -40,18 +39,31 @@ _REMEDY = (
     "the state_dict() of an argument of FaultTolerant"
 )
 _SIZE_VARIABLES = ("WORLD_SIZE", "HOCKET_RANKS", "SLURM_NTASKS", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE")
-_STATE_SENDERS = ("torch.nn.parallel", "torch.distributed.utils", "hocket.torch.training")
+_STATE_SENDERS = (
+    "torch.nn.parallel.distributed",
+    "hocket.torch.training._local_sgd",
+    "hocket.torch.diagnosis._divergence",
+)
 
 
-def _guess(what: str) -> None:
-    """Warns, unless the result is part of the state that the job will send."""
-    modules = (f.f_globals.get("__name__", "") for f, _ in traceback.walk_stack(sys._getframe()))
-    if not any(name.startswith(_STATE_SENDERS) for name in modules):
-        warnings.warn(
-            f"rank {dist.get_rank()}: {what}: the set-up of a joining process assumes that all "
-            f"ranks pass the values of this one. If they do not, the result is wrong. {_REMEDY}",
-            stacklevel=1,
-        )
+def _is_for_state() -> bool:
+    """Returns whether the caller copies or compares the state that the job will send."""
+    for frame, _ in traceback.walk_stack(sys._getframe()):
+        module = frame.f_globals.get("__name__", "")
+        if module in _STATE_SENDERS or not module.startswith(("torch.", "hocket.")):
+            return module in _STATE_SENDERS
+        if module.startswith("torch.nn."):  # a layer within DDP's forward pass
+            break
+    return False
+
+
+def _keeps_profiler_folder(tensor: Tensor) -> bool:
+    """Lightning broadcasts it before the first callback, which joins and restarts the script."""
+    if all(f.f_code.co_name != "__setup_profiler" for f, _ in traceback.walk_stack(None)):
+        return False
+    data = pickle.dumps(_patches.locals_of("object_broadcast")["object_list"][0])
+    tensor.copy_(torch.tensor(list(data) if tensor.dtype == torch.uint8 else [len(data)]))
+    return True
 
 
 def _refuse(what: str, *_: object, **__: object) -> NoReturn:
@@ -62,7 +74,7 @@ def _refuse(what: str, *_: object, **__: object) -> NoReturn:
 
 
 class SetUpGroup(ProcessGroup):
-    """Acts as if all ranks passed the values of this one. Its communicator has one rank."""
+    """Shows the rank and the size of the job's group. Its communicator has one rank."""
 
     def __init__(self, o: Any, pg_options: Any, behavior: Behavior) -> None:
         self._shown_rank, self._shown_size = o.group_rank, o.group_size
@@ -85,41 +97,35 @@ class SetUpGroup(ProcessGroup):
     getRank, getSize = rank, size
 
     def allreduce(self, tensors: list[Tensor], opts: Any = None) -> Any:
-        _guess("all_reduce")
-        op = dist.ReduceOp.SUM if opts is None else getattr(opts, "reduceOp", opts)
-        for tensor in map(Tensor.detach, tensors):
-            if op == dist.ReduceOp.SUM and tensor.dtype != torch.bool:
-                tensor.mul_(self.size())
-            elif op == dist.ReduceOp.PRODUCT:
-                tensor.copy_(tensor.pow(self.size()))
-            elif op == dist.ReduceOp.BXOR and not self.size() % 2:
-                tensor.zero_()
+        if self.size() > 1:
+            _refuse("all_reduce")
         return _work.work(None, tensors)
 
-    allreduce_coalesced = reduce = allreduce
+    allreduce_coalesced = allreduce
+
+    def reduce(self, tensors: list[Tensor], opts: Any = None) -> Any:
+        if self.size() > 1 and getattr(opts, "rootRank", 0) == self.rank():
+            _refuse("reduce")
+        return _work.work(None, tensors)
 
     def broadcast(self, tensors: list[Tensor], opts: Any = None) -> Any:
-        if opts is None or opts.rootRank != self.rank():
-            if objects := _patches.locals_of("object_broadcast").get("object_list"):
-                if any(value is None for value in objects):
-                    _refuse("broadcast_object_list")
-                parts = list(map(pickle.dumps, objects))
-                is_data = tensors[0].dtype == torch.uint8  # the sizes come first
-                numbers = list(b"".join(parts) if is_data else map(len, parts))
-                tensors[0].copy_(torch.tensor(numbers))
-            _guess("broadcast")
+        if getattr(opts, "rootRank", 0) != self.rank() and not _is_for_state():
+            if not _keeps_profiler_folder(tensors[0]):
+                _refuse("broadcast")
         return _work.work(None, tensors)
 
     def allgather(self, outs: list[list[Tensor]], ins: list[Tensor], opts: Any = None) -> Any:
-        _guess("gather")
+        if any(len(row) > 1 for row in outs) and not _is_for_state():
+            _refuse("gather")
         results = [out.detach().copy_(own.detach()) for row, own in zip(outs, ins) for out in row]
         return _work.work(None, results)
 
     gather = allgather
 
     def all_gather_single(self, out: Tensor, in_: Tensor, opts: Any = None) -> Any:
-        _guess("gather")
-        out.detach().copy_(in_.detach().flatten().repeat(self.size()).view(out.shape))
+        if self.size() > 1:
+            _refuse("all_gather")
+        out.detach().copy_(in_.detach().view(out.shape))
         return _work.work(None, [out])
 
     _allgather_base = all_gather_single
