@@ -148,6 +148,54 @@ def test_a_job_continues_without_a_process_that_has_other_data(tmp_path):
     assert sum(batches, []) == list(range(17)) and list(map(len, batches)) == [4, 4, 3, 3, 3]
 
 
+def misconfigured(rank, processes, place, port, name, value):
+    """The last process has another variable or option of DDP."""
+    options = {name: value} if rank == 2 else {}
+    if name.startswith("HOCKET"):
+        os.environ.update(options, HOCKET_HOST_KEY=f"host{rank}")
+        hocket.torch.apply_variable()
+        options = {}
+    init(rank, 2, place, port, replacements=1)
+    model, optimizer = with_sgd(DistributedDataParallel(linear(), **options))
+    training = FaultTolerant(model, optimizer, max_ranks=3)
+    await_set_up(rank, place)
+    try:
+        for step in training.steps(12):
+            with training:
+                update(model, optimizer, training, step)
+    except hocket.Invalid as error:
+        return str(error)
+    return dist.get_world_size()
+
+
+@pytest.mark.slow(after=1)
+@pytest.mark.parametrize(
+    "name, value",
+    [
+        ("HOCKET_GRADIENT_WIRE", "lowrank"),
+        ("HOCKET_WIRE", "fp8"),
+        ("HOCKET_CHECK_REPLICAS", "off"),
+        ("find_unused_parameters", True),
+    ],
+)
+def test_a_job_continues_without_a_process_that_has_other_settings(tmp_path, name, value):
+    tmp_path.chmod(0o700)
+    *sizes, error = run(3, tmp_path, misconfigured, reserved_port(), name, value)
+    assert sizes == [2, 2] and name in error and f"in the job, not {value}" in error
+
+
+def starting(rank, ranks, place):
+    start(rank, ranks, place)
+    training = FaultTolerant(*with_sgd(DistributedDataParallel(linear())))
+    with pytest.raises(hocket.Invalid, match=r"start=\[0, 5\]"):
+        next(training.steps(9, start=5 * rank))
+    file_barrier(rank, range(ranks), place + ".ended")
+
+
+def test_ranks_that_start_at_different_steps_are_refused(tmp_path):
+    run(2, tmp_path, starting)
+
+
 def drifting(rank, ranks, place):
     start(rank, ranks, place)
 

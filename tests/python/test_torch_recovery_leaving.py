@@ -38,7 +38,15 @@ def leaving(rank, ranks, place, notices, kind):
         os.environ["HOCKET_HOST_KEY"] = f"host{rank}"
     start(rank, ranks, place)
     calls, steps = [], []
-    signal.signal(signal.SIGTERM, handler := lambda *_: calls.append(1))
+
+    def noting(*_):
+        calls.append(1)
+
+    def exiting(*_):
+        noting()
+        sys.exit(TERMINATED)
+
+    signal.signal(signal.SIGTERM, handler := (exiting if kind == "exit" else noting))
     model, optimizer = with_sgd(linear() if kind == "local" else DistributedDataParallel(linear()))
     outer = [LocalSGD(model.parameters(), 3)] if kind == "local" else []
     training = FaultTolerant(
@@ -82,7 +90,8 @@ def leaving(rank, ranks, place, notices, kind):
     [
         ({0: 1}, "plain", [2, 8, 8]),
         ({0: 2, 2: 2}, "hosts", [3, 8, 3]),
-        ({0: 2, 1: 2, 2: 3}, "plain", [3, 3, 4]),
+        ({0: 2, 1: 2, 2: 3}, "exit", [3, 3, 4]),
+        ({0: 2, 1: 3, 2: 3}, "plain", [3, 8, 8]),
         ({0: 7}, "plain", [8, 8, 8]),
         ({1: 0, 0: "recovery"}, "plain", [2, 1, 8]),
         ({1: 2}, "accumulation", [8, 4, 8]),
@@ -92,6 +101,7 @@ def leaving(rank, ranks, place, notices, kind):
         "one",
         "two hosts",
         "all",
+        "the last have a handler",
         "last step",
         "in a recovery",
         "accumulation",
@@ -114,6 +124,30 @@ def test_a_rank_leaves_after_its_step(tmp_path, notices, kind, counts, build, mo
     assert '"event": "failure"' not in history
     assert ('"event": "leave"' in history) == (min(counts) < STEPS)
     assert re.findall(r"hocket_job_step\{.*\} (.*)", metrics) == [str(max(counts))]
+
+
+def saving(rank, ranks, place):
+    start(rank, ranks, place)
+    for has_handler in (False, True):
+        notices = []
+        if has_handler:
+            signal.signal(signal.SIGTERM, lambda *_, notices=notices: notices.append(1))
+        model, optimizer = with_sgd(DistributedDataParallel(linear()))
+        training = FaultTolerant(model, optimizer)
+        with contextlib.nullcontext() if has_handler else pytest.raises(SystemExit):
+            for step in training.steps(STEPS):
+                with training:
+                    if notices and step % 3 == 0:
+                        break
+                    if step == 1:
+                        notice()
+                    update(model, optimizer, training, step)
+        assert step == (3 if has_handler else 1)
+        dist.barrier()  # as around a checkpoint
+
+
+def test_the_script_can_save_after_a_notice_to_all_ranks(tmp_path):
+    run(2, tmp_path, saving)
 
 
 def waiting_to_join(rank, ranks, place):

@@ -113,6 +113,7 @@ class FaultTolerant:
         _state_transfer.check(self._replica)
         self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
         self._settings, self._notice = JobSettings(), Notice()
+        self._settings.require("the number of arguments", len(objects))
         self._settings.add("snapshot_every", self, "_snapshot_every")
         for number, outer in enumerate(self._replica.local_sgd, 1):
             self._settings.add_local_sgd(number, outer)
@@ -167,7 +168,8 @@ class FaultTolerant:
 
         After a failure it repeats numbers, or skips those whose result another rank has sent. It
         ends when all ranks have finished. Raises NoQuorum if this rank must not continue, and
-        SystemExit after the step in which it gets SIGTERM.
+        SystemExit after the step in which it gets SIGTERM. If all ranks get it, a handler of the
+        program decides instead.
         """
         for name, value in (("stop", stop), ("start", start)):
             _recovery.check_unsigned(f"FaultTolerant: steps: {name}", value, _STEP_BITS)
@@ -176,7 +178,8 @@ class FaultTolerant:
         _replica_checks.check_replica(self._replica)  # a hook may have been added since
         self._adopt()
         _state_transfer.check(self._replica)  # or a checkpoint loaded
-        self._has_started, self._stop = True, stop
+        self._has_started, self._start, self._stop = True, start, stop
+        self._settings.add_replica(self._replica)
         self._settings.add("the number of steps", self, "_stop")
         return self._run(start)
 
@@ -245,11 +248,22 @@ class FaultTolerant:
                 self._snapshot_step = start
                 with self._catching():
                     self._state.generators.compare(Comm(default_backend()._handle), is_new=False)
+                    self._count_originals()
             while True:
                 self._recover()
                 yield from self._run_until_failure()
                 if self._failure is None and self._finish():
                     return
+
+    def _count_originals(self) -> int:
+        """A collective. Returns how many ranks have not joined, and checks that they began alike.
+
+        The newest state cannot win, because DDP's constructor may have replaced it by rank 0's.
+        """
+        starts = Ranks(dist.group.WORLD).gather(-1 if _default_group.has_joined() else self._start)
+        if len(set(starts) - {-1}) > 1:
+            reject(f"the ranks pass start={starts}: load the same checkpoint on all of them")
+        return len(starts) - starts.count(-1)
 
     def _contexts(self) -> Iterator[Any]:
         replica, optimized = self._replica, set(self._replica.optimized())
@@ -355,17 +369,21 @@ class FaultTolerant:
         """Takes a snapshot if it is due, and lets the ranks with a notice leave before ``step``."""
         is_possible, leaves = self._replica.is_replicated(), self._notice.exit is not None
         is_due = step - self._common_step >= self._snapshot_every
-        ballot = array.array("i", [leaves, not is_possible])
+        has_handler = leaves and self._notice.is_left_to_program
+        ballot = array.array("i", [leaves, not leaves, has_handler, not is_possible])
         vote = Comm(default_backend()._handle).all_reduce(ballot, "max", async_op=True)
         if is_possible and is_due:
             self._snapshot(step)
-        any_leaves, any_objects = False, not is_possible
+        any_leaves, any_stays, any_handles, any_objects = False, True, False, not is_possible
         with self._catching():
-            any_leaves, any_objects = map(bool, vote.wait())
+            any_leaves, any_stays, any_handles, any_objects = map(bool, vote.wait())
         # Others have acted on the result. After a death, this rank stays for the quorum.
         if isinstance(self._failure, (_errors.Aborted, _errors.PeerLeft)):
             any_leaves = leaves
-        if any_leaves and not any_objects:
+        if not any_stays and not any_objects:  # the groups stay, for the program's own checkpoint
+            if not any_handles:
+                raise self._notice.exit  # type: ignore[misc]
+        elif any_leaves and not any_objects:
             if leaves:
                 self._leave()
             self._failure = self._failure or _errors.PeerLeft("a rank has left on notice")
@@ -450,8 +468,7 @@ class FaultTolerant:
         self._state.generators.compare(comm, is_new=self._snapshot_step is None)
         if root is not None:
             self._transfer(root, is_stale)
-        originals = Ranks(dist.group.WORLD).gather(_default_group.has_joined()).count(0)
-        self._comparison.after_recovery(originals, root or 0)
+        self._comparison.after_recovery(self._count_originals(), root or 0)
         self._replica.use_default_group()
         _distributed_sampler.follow_default_group()
         _accelerate.follow_default_group(self._first_ranks)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Defers a preemption notice, which is a SIGTERM, to the end of the step.
 
-The ranks agree on it by an all_reduce of 8 bytes at the end of each step. With gradient
+The ranks agree on it by an all_reduce of a few bytes at the end of each step. With gradient
 accumulation or local SGD, only the steps that update or synchronize have one.
 
 If the signal also kills DataLoader workers, batches() starts new ones. If another loader fails, the
@@ -26,6 +26,7 @@ class Notice:
     def __init__(self) -> None:
         self.exit: BaseException | None = None  # to raise after the step, once a notice has come
         self._previous: Any = None
+        self.is_left_to_program = False  # its own handler has run, and has not asked to exit
 
     def __enter__(self) -> Notice:
         if threading.current_thread() is threading.main_thread():
@@ -46,5 +47,6 @@ class Notice:
         try:
             if callable(self._previous):
                 self._previous(number, frame)
+                self.is_left_to_program = True
         except (SystemExit, KeyboardInterrupt) as error:
-            self.exit = error
+            self.exit, self.is_left_to_program = error, False
