@@ -305,7 +305,8 @@ def test_a_step_has_one_extra_operation(tmp_path):
         (tmp_path / name).mkdir()
         counts.append(run(2, tmp_path / name, counting, code)[0])
     assert counts[0] == sorted(set(counts[0]))
-    assert counts[1] == [count + 1 + step for step, count in enumerate(counts[0])]
+    # Before the first step, the ranks compare their seeds and their start.
+    assert counts[1] == [count + 2 + step for step, count in enumerate(counts[0])]
 
 
 def failing(rank, ranks, place, body, error, pattern, attempts):

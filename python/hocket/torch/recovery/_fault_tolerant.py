@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import array
 import contextlib
+import os
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, NoReturn
 
@@ -21,12 +22,13 @@ import torch
 import torch.distributed as dist
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from ... import _errors, _recovery
+from ... import _errors, _recovery, _values
 from ..._comm import Comm
 from ..._library import library
 from .._errors import BY_STATUS
 from ..backend._group import abort_all_groups, all_backends
 from ..diagnosis._checksums import Ranks
+from ..extension._build_lock import report
 from ..optimization import _switch
 from . import (
     _accelerate,
@@ -39,7 +41,9 @@ from . import (
     _sampler,
     _schedulers,
     _state_transfer,
+    _stream,
 )
+from ._checkpoints import Checkpoints, together
 from ._comparison import Comparison
 from ._default_group import default_backend, failure_of, replace_default_group
 from ._job_settings import JobSettings
@@ -86,7 +90,11 @@ class FaultTolerant:
     all ranks. A failure rolls them back to a snapshot, which is taken every ``snapshot_every``
     steps. ``on_recovery()`` runs on all ranks whenever the default group has been replaced. The job
     admits new ranks up to ``max_ranks``, by default its first size. Raises Unsupported for sharded
-    state. See docs/guides/recovery-pytorch.md.
+    state.
+
+    ``checkpoint`` is a folder that names the run, and need not be shared. The loop resumes from the
+    newest checkpoint on any host. It saves every ``checkpoint_every`` steps or else about once a
+    minute, on a notice, and at its end. See docs/guides/recovery-pytorch.md.
     """
 
     def __init__(
@@ -95,6 +103,8 @@ class FaultTolerant:
         snapshot_every: int = 1,
         on_recovery: Callable[[], object] | None = None,
         max_ranks: int | None = None,
+        checkpoint: str | os.PathLike[str] | None = None,
+        checkpoint_every: int | None = None,
     ) -> None:
         _replica_checks.check_default_group()
         _replica_checks.check_objects(objects)
@@ -102,6 +112,16 @@ class FaultTolerant:
             reject(f"snapshot_every is {snapshot_every!r}: pass a number of steps, 1 or more")
         if on_recovery is not None and not callable(on_recovery):
             reject(f"on_recovery is {on_recovery!r}: pass a function without arguments")
+        if checkpoint is not None and not (
+            isinstance(checkpoint, (str, os.PathLike)) and checkpoint
+        ):
+            reject(f"checkpoint is {checkpoint!r}: pass the name of a folder")
+        if (every := checkpoint_every) is not None:
+            if not (checkpoint and isinstance(every, int) and every > 0):
+                reject(f"checkpoint_every is {every!r}: pass 1 or more steps, and checkpoint too")
+        self._checkpoints = Checkpoints(checkpoint, every) if checkpoint else None
+        self._sampler: _sampler.ElasticBatchSampler | None = None
+        self._stream: _stream.Stream | None = None
         self._first_ranks: int = dist.get_world_size()
         self._max_ranks = self._first_ranks if max_ranks is None else max_ranks
         _recovery.check_unsigned("FaultTolerant: max_ranks", self._max_ranks)
@@ -113,7 +133,8 @@ class FaultTolerant:
         _state_transfer.check(self._replica)
         self._snapshot_every, self._on_recovery = snapshot_every, on_recovery
         self._settings, self._notice = JobSettings(), Notice()
-        self._settings.require("the number of arguments", len(objects))
+        self._settings.require("the number of arguments", len(objects), of_run=True)
+        self._settings.require("saving of checkpoints", "on" if checkpoint else "off")
         self._settings.add("snapshot_every", self, "_snapshot_every")
         for number, outer in enumerate(self._replica.local_sgd, 1):
             self._settings.add_local_sgd(number, outer)
@@ -122,26 +143,26 @@ class FaultTolerant:
         self._snapshot_step: int | None = None  # None until this rank has the job's state
         self._failure: BaseException | None = None
         self._blocks = 0  # `with` blocks entered in this iteration
-        self._has_started = self._has_resumed = self._has_updated = False
+        self._has_started = self._has_resumed = self._has_updated = self._was_last = False
         self._retries: Counter[int] = Counter()  # recoveries that removed no rank, by progress
 
     def shard(self, *batches: Any) -> Any:
         """Returns this rank's share of a global batch, or a tuple for several, and sets ``weight``.
 
-        A batch is a tensor, or a sequence such as a list of sample indices.
+        A batch is a tensor, a sequence such as a list of sample indices, or a dictionary of those.
         """
-        if any(isinstance(batch, Mapping) for batch in batches):
-            reject("shard: a batch is a dictionary: pass its values as separate arguments")
-        rank, ranks = dist.get_rank(), dist.get_world_size()
-        lengths = sorted({len(batch) for batch in batches})
-        if len(lengths) != 1 or lengths[0] < self._max_ranks:
-            reject(
-                f"shard: the lengths are {lengths}: pass batches of one length, {self._max_ranks} "
-                "or more"
-            )
-        shares = tuple(batch[rank::ranks] for batch in batches)
-        self.weight = _weight(len(shares[0]), lengths[0])
+        shares = self._divide(batches, lambda values: values is batches, self._max_ranks)
         return shares if len(shares) > 1 else shares[0]
+
+    def _divide(self, batch: Any, is_row: Callable[[Any], bool], least: int) -> Any:
+        """A rank for which no sample is left gets the first one, with a weight of 0."""
+        rank, ranks = dist.get_rank(), dist.get_world_size()
+        lengths = sorted(set(map(len, _stream.columns(batch, is_row))))
+        if len(lengths) != 1 or lengths[0] < least:
+            reject(f"the lengths are {lengths}: pass batches of one length, {least} or more")
+        self.weight = _weight(len(range(rank, lengths[0], ranks)), lengths[0])
+        share = slice(rank, None, ranks) if self.weight else slice(1)
+        return _stream.map_columns(batch, lambda column: column[share], is_row)
 
     def __enter__(self) -> None:
         self._blocks += 1
@@ -160,7 +181,7 @@ class FaultTolerant:
             self._failure = error
         elif self._notice.exit and isinstance(error, _leaving.WORKER_ERRORS):
             abort_all_groups()
-            self._leave()
+            self._leave(None)
         return self._failure is not None
 
     def steps(self, stop: int, *, start: int = 0) -> Iterator[int]:
@@ -187,27 +208,70 @@ class FaultTolerant:
         """Adds the state that belongs to the arguments."""
         old = self._replica
         more = _schedulers.forgotten(old) + _accelerate.adopt(old.optimizers, self._first_ranks)
-        if more:
+        if more := more + ([self._stream] if self._stream else []):
             self._replica = Replica([*old.objects, *more])
             self._replica.ddp_models = old.ddp_models  # layers may have been frozen since
 
-    def batches(self, loader: Any, epochs: int, *, start: int = 0) -> Iterator[tuple[int, Any]]:
+    def batches(
+        self, loader: Any, epochs: int, *, start: int = 0, stop: int | None = None
+    ) -> Iterator[tuple[int, Any]]:
         """Like steps(), but also yields this rank's batch for each step, and sets ``weight``.
 
-        ``loader`` is a DataLoader whose batch_sampler is an ElasticBatchSampler.
+        ``loader`` is a DataLoader whose batch_sampler is an ElasticBatchSampler. Or it has a
+        state_dict(), and yields the same global batches on all ranks. The loop ends after
+        ``epochs``, or before step ``stop``.
         """
-        if not isinstance(getattr(loader, "batch_sampler", None), _sampler.ElasticBatchSampler):
+        _recovery.check_unsigned("FaultTolerant: batches: epochs", epochs)
+        if not getattr(loader, "in_order", True):
+            reject("batches: loader has in_order=False: a step needs the batch with its number")
+        stop = 2**_STEP_BITS - 1 if stop is None else stop
+        if isinstance(getattr(loader, "batch_sampler", None), _sampler.ElasticBatchSampler):
+            self._sampler = loader.batch_sampler
+            loader.batch_sampler._check(self._max_ranks)
+            self._settings.add_sampler(self._sampler)
+            steps = self.steps(min(stop, epochs * len(loader)), start=start)
+            return self._with_batches(steps, loader)
+        if not hasattr(loader, "load_state_dict") or type(loader).__module__.startswith(
+            "accelerate"
+        ):
             reject(
                 "batches: loader cannot follow a change of ranks: create it with "
                 "DataLoader(dataset, batch_sampler=hocket.torch.ElasticBatchSampler(dataset, size))"
-                ", and do not pass it to accelerator.prepare()"
+                ", and do not pass it to accelerator.prepare(). ElasticBatchSampler also takes a "
+                "WeightedRandomSampler. For a stream, use torchdata's StatefulDataLoader"
             )
-        if not getattr(loader, "in_order", True):
-            reject("batches: loader has in_order=False: a step needs the batch with its number")
-        _recovery.check_unsigned("FaultTolerant: batches: epochs", epochs)
-        loader.batch_sampler._check(self._max_ranks)
-        self._settings.add_sampler(loader.batch_sampler)
-        return self._with_batches(self.steps(epochs * len(loader), start=start), loader)
+        if start or any(loader is known for known in self._replica.objects):
+            reject(
+                "batches: the loop keeps the position of a stream: do not pass its loader to "
+                "FaultTolerant, and resume with checkpoint= instead of start="
+            )
+        self._stream = _stream.Stream(loader, epochs, self._notice)
+        self._settings.require("the number of epochs of the stream", epochs, of_run=True)
+        return self._with_stream(self.steps(stop, start=start), self._stream)
+
+    def _with_stream(
+        self, steps: Iterator[int], stream: _stream.Stream
+    ) -> Iterator[tuple[int, Any]]:
+        for step in steps:
+            with self._catching():
+                self._compare_batches(step, stream.digest())
+            if self._failure is None:
+                share = self._divide(stream.batch, stream.is_row, 1)
+                stream.advance()
+                yield step, share
+
+    def _compare_batches(self, step: int, digest: int) -> None:
+        """If only ranks that have joined differ, they leave, and the others repeat the step."""
+        table = Ranks(dist.group.WORLD).gather(2 * digest + _default_group.has_joined())
+        if others := [rank for rank, entry in enumerate(table) if entry // 2 != table[0] // 2]:
+            if all(table[rank] % 2 for rank in others):
+                if dist.get_rank() not in others:
+                    raise _errors.PeerLeft("a rank with other data has left")
+                _leaving.leave()
+            reject(
+                f"batches: in step {step}, ranks {others} have another batch than rank 0: give all "
+                "ranks the whole stream and the same seeds, and augment samples in the loop"
+            )
 
     def _with_batches(self, steps: Iterator[int], loader: Any) -> Iterator[tuple[int, Any]]:
         sampler, expected = loader.batch_sampler, None
@@ -246,6 +310,8 @@ class FaultTolerant:
                 self._join()
             else:
                 self._snapshot_step = start
+                if self._checkpoints:
+                    self._open_checkpoints(self._checkpoints)
                 with self._catching():
                     self._state.generators.compare(Comm(default_backend()._handle), is_new=False)
                     self._count_originals()
@@ -253,7 +319,43 @@ class FaultTolerant:
                 self._recover()
                 yield from self._run_until_failure()
                 if self._failure is None and self._finish():
-                    return
+                    return self._save(wait=True)
+
+    def _open_checkpoints(self, checkpoints: Checkpoints) -> None:
+        """Belongs to the set-up: after a failure here, the survivors might lack the newest one."""
+        step, root = checkpoints.open(ranks := Ranks(dist.group.WORLD))
+        if step >= self._start:
+            self._state.generators.compare(Comm(default_backend()._handle), is_new=False)
+            with together(ranks):
+                if dist.get_rank() == root:
+                    self._load_checkpoint(checkpoints, step)
+            self._transfer(root, dist.get_rank() != root)
+            self._replica.use_default_group()
+            _accelerate.follow_default_group(self._first_ranks)
+            if not dist.get_rank() and not _values.is_on("HOCKET_QUIET"):
+                report(f"resuming the run in {checkpoints.folder} at step {step}")
+        with checkpoints.starting_interval(max(step, self._start)):
+            if step >= self._start:
+                self._save(wait=False)
+
+    def _checkpoint(self) -> Any:
+        return self._first_ranks, self._max_ranks, self._settings.of_run(), self._state.save()
+
+    def _save(self, wait: bool, step: int | None = None) -> None:
+        """Without ``step``, the state is that of the snapshot."""
+        if self._checkpoints and (step := step or self._snapshot_step) is not None:
+            self._checkpoints.save(step, self._checkpoint, wait)
+
+    def _load_checkpoint(self, checkpoints: Checkpoints, step: int) -> None:
+        allowed = _state_transfer.allow_list(self._checkpoint(), self._replica)
+        self._first_ranks, max_ranks, settings, state = checkpoints.load(step, allowed)
+        self._settings.check_run(settings)
+        if step > self._stop:
+            reject(f"the run in {checkpoints.folder} is at step {step}: pass that many, or more")
+        self._max_ranks = max(self._max_ranks, max_ranks)
+        if self._sampler and self._sampler._moves(step, max_ranks, self._max_ranks):
+            reject(f"more ranks would divide the rest of this epoch anew: resume on {max_ranks}")
+        self._load(state, step, f"the checkpoint in {checkpoints.folder}")
 
     def _count_originals(self) -> int:
         """A collective. Returns how many ranks have not joined, and checks that they began alike.
@@ -262,7 +364,9 @@ class FaultTolerant:
         """
         starts = Ranks(dist.group.WORLD).gather(-1 if _default_group.has_joined() else self._start)
         if len(set(starts) - {-1}) > 1:
-            reject(f"the ranks pass start={starts}: load the same checkpoint on all of them")
+            reject(
+                f"the ranks pass start={starts}: load the same state on all, or pass checkpoint="
+            )
         return len(starts) - starts.count(-1)
 
     def _contexts(self) -> Iterator[Any]:
@@ -303,14 +407,19 @@ class FaultTolerant:
             with self._catching():
                 self._resume(root=0, is_stale=True)
             self._recover()
+            self._save(wait=False)
         except _errors.Invalid:  # the job continues without this rank
             abort_all_groups()
             _leaving.leave()
             raise
 
-    def _leave(self) -> NoReturn:
+    def _leave(self, step: int | None) -> NoReturn:
+        """``step`` is the next one, or None within a step. The others may soon get a notice too."""
         assert self._notice.exit is not None
         _leaving.leave()
+        if step is None and self._checkpoints:
+            self._replica.roll_back()
+        self._save(wait=True, step=step)
         raise self._notice.exit
 
     @contextlib.contextmanager
@@ -326,6 +435,8 @@ class FaultTolerant:
         assert self._snapshot_step is not None
         self._common_step = self._snapshot_step  # of the latest snapshot that all ranks have taken
         for step in range(self._snapshot_step, self._stop):
+            if self._is_out_of_data():
+                return
             with self._catching():
                 if step == self._common_step:
                     self._admit()
@@ -344,8 +455,11 @@ class FaultTolerant:
             if self._failure is not None:
                 return
 
+    def _is_out_of_data(self) -> bool:
+        return self._stream is not None and self._stream.batch is None
+
     def _end_step(self, step: int) -> None:
-        replica, is_last = self._replica, step == self._stop - 1
+        replica, is_last = self._replica, step == self._stop - 1 or self._is_out_of_data()
         # All ranks must decide alike, so this does not depend on the values of gradients.
         is_local = any(model in _unsynchronized for model in replica.ddp_models)
         if not is_last and ((is_local and not self._has_updated) or replica.is_in_interval()):
@@ -370,23 +484,31 @@ class FaultTolerant:
         is_possible, leaves = self._replica.is_replicated(), self._notice.exit is not None
         is_due = step - self._common_step >= self._snapshot_every
         has_handler = leaves and self._notice.is_left_to_program
-        ballot = array.array("i", [leaves, not leaves, has_handler, not is_possible])
+        is_early = not (self._checkpoints and self._checkpoints.is_due(step))
+        ballot = array.array("i", [leaves, not leaves, has_handler, is_early, not is_possible])
         vote = Comm(default_backend()._handle).all_reduce(ballot, "max", async_op=True)
         if is_possible and is_due:
             self._snapshot(step)
-        any_leaves, any_stays, any_handles, any_objects = False, True, False, not is_possible
+        result: Any = False, True, False, True, not is_possible
         with self._catching():
-            any_leaves, any_stays, any_handles, any_objects = map(bool, vote.wait())
+            result = vote.wait()
+        any_leaves, any_stays, any_handles, any_early, any_objects = map(bool, result)
         # Others have acted on the result. After a death, this rank stays for the quorum.
         if isinstance(self._failure, (_errors.Aborted, _errors.PeerLeft)):
             any_leaves = leaves
         if not any_stays and not any_objects:  # the groups stay, for the program's own checkpoint
-            if not any_handles:
-                raise self._notice.exit  # type: ignore[misc]
+            if not (any_handles and self._was_last):
+                self._save(wait=True, step=step)
+            if self._notice.exit and not any_handles:
+                raise self._notice.exit
+            self._was_last = True
         elif any_leaves and not any_objects:
             if leaves:
-                self._leave()
+                self._leave(step)
             self._failure = self._failure or _errors.PeerLeft("a rank has left on notice")
+        if self._checkpoints and not (any_early or any_objects):
+            with self._checkpoints.starting_interval(step):
+                self._save(wait=False, step=step)
         if self._failure is not None and is_possible:
             self._snapshot(step)
         elif is_due and not any_objects:
@@ -484,14 +606,15 @@ class FaultTolerant:
             step = None if self._is_past_snapshot else self._snapshot_step
             sizes = self._first_ranks, self._max_ranks
             job = step, sizes, is_native, _switch.is_adam_fused(), self._settings.save()
-            return job, self._state.save()
+            owners = self._checkpoints and (self._checkpoints.job, self._checkpoints.run)
+            return job, owners, self._state.save()
 
         received = _state_transfer.transfer(
             comm, root, is_receiver, own_state, self._replica, not self._is_past_snapshot
         )
         if not is_receiver:
             return
-        job, state = received
+        job, owners, state = received
         step, (self._first_ranks, self._max_ranks), job_is_native, is_adam_fused, settings = job
         if job_is_native != is_native:
             wanted = "native" if job_is_native else "python"
@@ -499,13 +622,18 @@ class FaultTolerant:
         if self._snapshot_step is None:
             self._settings.load(settings)
             _switch.follow_job(is_adam_fused)
+            if self._checkpoints:
+                self._checkpoints.join(*owners)
+        self._load(state, step, f"the state of rank {root}")
+
+    def _load(self, state: Any, step: int | None, origin: str) -> None:
         try:
             # Between two snapshots, gradients may be this rank's own sum from no_sync.
             self._state.load(state, with_gradients=step is not None)
         except (RuntimeError, LookupError) as error:
             reject(
-                f"the state of rank {root} does not fit: add all modules, parameters and buffers "
-                f"before the loop, as a new rank has only those. {error}"
+                f"{origin} does not fit: add all modules, parameters and buffers before the loop, "
+                f"as a new rank has only those. {error}"
             )
         if step is not None:
             self._replica.snapshot()

@@ -28,9 +28,12 @@ class JobSettings:
     def __init__(self) -> None:
         self._attributes: dict[str, tuple[Any, str]] = {}
         self._required: dict[str, Any] = {}
+        self._of_run: set[str] = set()  # the labels that a checkpoint depends on
 
-    def require(self, label: str, value: Any) -> None:
+    def require(self, label: str, value: Any, of_run: bool = False) -> None:
         self._required[label] = value
+        if of_run:
+            self._of_run.add(label)
 
     def add_replica(self, replica: Replica) -> None:
         self.require(_gradient_wire.VARIABLE, _gradient_wire._setting)
@@ -50,9 +53,11 @@ class JobSettings:
         self._attributes[label] = owner, attribute
 
     def add_sampler(self, sampler: Any) -> None:
-        self.require("the data set's length", sampler._total)
+        self.require("the data set's length", sampler._total, of_run=True)
+        self.require("the checksum of the sampler's weights", sampler._digest, of_run=True)
         for name in ("batch_size", "seed", "shuffle", "drop_last"):
             self.add(f"the sampler's {name}", sampler, name)
+            self._of_run.add(f"the sampler's {name}")
 
     def add_local_sgd(self, number: int, outer: Any) -> None:
         for name in ("every", "lr", "momentum", "nesterov", "warmup"):
@@ -62,6 +67,16 @@ class JobSettings:
         values = {label: getattr(*place) for label, place in self._attributes.items()}
         values.update(self._required)
         return {label: v.item() if hasattr(v, "item") else v for label, v in values.items()}
+
+    def of_run(self) -> dict[str, Any]:
+        return {label: value for label, value in self.save().items() if label in self._of_run}
+
+    def check_run(self, saved: dict[str, Any]) -> None:
+        own = self.of_run()
+        for label in {**own, **saved}:
+            if own.get(label) != saved.get(label):
+                text = f"{label} is {saved.get(label)} in the checkpoint, not {own.get(label)}"
+                reject(f"{escaped(text)}: keep it, or give this run its own checkpoint folder")
 
     def load(self, job: dict[str, Any]) -> None:
         own = self.save()

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The global random number generators of Python, NumPy and PyTorch's CPU."""
+"""The global random number generators of Python, NumPy, PyTorch's CPU and one CUDA device.
+
+``device`` is that of the model. None means the current one.
+"""
 
 from __future__ import annotations
 
@@ -16,25 +19,30 @@ import torch
 
 from ..._comm import Comm
 
-_NAMES = ("python", "torch", "numpy")
+_NAMES = ("python", "torch", "numpy", "cuda")
 
 
-def _generators() -> dict[str, tuple[Callable[[], Any], Callable[[Any], Any]]]:
+def _generators(device: Any) -> dict[str, tuple[Callable[[], Any], Callable[[Any], Any]]]:
     found: dict[str, Any] = {
         "python": (random.getstate, random.setstate),
         "torch": (torch.get_rng_state, torch.set_rng_state),
     }
     if module := sys.modules.get("numpy.random"):
         found["numpy"] = (lambda: module.get_state(legacy=False), module.set_state)
+    if torch.cuda.is_initialized():
+        found["cuda"] = (
+            lambda: torch.cuda.get_rng_state(device or "cuda"),
+            lambda state: torch.cuda.set_rng_state(state, device or "cuda"),
+        )
     return found
 
 
-def save() -> dict[str, Any]:
-    return {name: get() for name, (get, _) in _generators().items()}
+def save(device: Any = None) -> dict[str, Any]:
+    return {name: get() for name, (get, _) in _generators(device).items()}
 
 
-def restore(states: dict[str, Any]) -> None:
-    for name, (_, put) in _generators().items():
+def restore(states: dict[str, Any], device: Any = None) -> None:
+    for name, (_, put) in _generators(device).items():
         if name in states:
             put(states[name])
 
@@ -42,8 +50,10 @@ def restore(states: dict[str, Any]) -> None:
 def _seed(name: str, value: int) -> None:
     if name == "numpy":
         sys.modules["numpy.random"].seed(value)
+    elif name == "cuda":
+        torch.cuda.manual_seed_all(value)
     else:
-        (random.seed if name == "python" else torch.manual_seed)(value)
+        (random.seed if name == "python" else torch.default_generator.manual_seed)(value)
 
 
 def _digest(state: Any) -> int:
@@ -54,8 +64,9 @@ def _digest(state: Any) -> int:
 class SharedGenerators:
     """Finds the generators that all ranks have seeded alike. A transfer carries only those."""
 
-    def __init__(self) -> None:
-        self._seeds = {name: _digest(state) for name, state in save().items()}
+    def __init__(self, device: Any) -> None:
+        self._device = device
+        self._seeds = {name: _digest(state) for name, state in save(device).items()}
         self._is_new = False
         self._shared: list[str] | None = None  # None: no two ranks of the job have compared theirs
 
@@ -69,15 +80,15 @@ class SharedGenerators:
             self._shared = [name for name, seeds in zip(_NAMES, columns) if len(set(seeds)) == 1]
 
     def save(self) -> Any:
-        return self._seeds, self._shared, save()
+        return self._seeds, self._shared, save(self._device)
 
     def load(self, saved: Any) -> None:
         seeds, shared, states = saved
-        if shared is None:
+        if shared is None and (shared := self._shared) is None:
             shared = [name for name, seed in seeds.items() if self._seeds.get(name) == seed]
         self._shared = shared
-        restore({name: state for name, state in states.items() if name in shared})
+        restore({name: state for name, state in states.items() if name in shared}, self._device)
         if self._is_new:
             self._is_new = False
-            for name in _generators().keys() - set(shared):
+            for name in _generators(self._device).keys() - set(shared):
                 _seed(name, int.from_bytes(os.urandom(4), "little"))

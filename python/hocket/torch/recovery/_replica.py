@@ -115,6 +115,10 @@ class Replica:
     def parameters(self) -> list[nn.Parameter]:
         return list(dict.fromkeys(p for model in self.models for p in model.parameters()))
 
+    def cuda_device(self) -> Any:
+        parameters = self.parameters() if torch.cuda.is_initialized() else []
+        return next((p.device for p in parameters if p.is_cuda), None)
+
     def optimized(self) -> list[Tensor]:
         return [p for o in self.optimizers for group in o.param_groups for p in group["params"]]
 
@@ -188,7 +192,7 @@ class Replica:
             snapshot.add(vars(optimizer))
         snapshot.flush()
         self._states = [snapshot.deep_copy_of(o.state_dict()) for o in self._with_state_dict]
-        self._random = _random_state.save()
+        self._random = _random_state.save(self.cuda_device())
         self._is_updated = False
         snapshot.end()
 
@@ -226,7 +230,7 @@ class Replica:
         for other in self.others:
             if hasattr(other, "_per_optimizer_states"):  # a GradScaler within a step
                 other._per_optimizer_states.clear()
-        _random_state.restore(self._random)
+        _random_state.restore(self._random, self.cuda_device())
         torch.set_grad_enabled(self._is_grad_enabled)
         _unsynchronized.clear()
         self._is_updated = False

@@ -18,6 +18,7 @@ from ..training._wire import WireState
 from ._random_state import SharedGenerators
 from ._replica import Replica
 from ._snapshot import assign, leaves
+from ._stream import Stream
 
 
 def _is_scalar(value: Any) -> bool:
@@ -51,7 +52,7 @@ class ReplicaState:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._initial = {id(owner): _scalars(owner) for owner in self._owners()}
-        self.generators = SharedGenerators()
+        self.generators = SharedGenerators(replica.cuda_device())
 
     def _owners(self) -> list[Any]:
         return [*self._replica.modules(), *self._replica.optimizers]
@@ -120,7 +121,7 @@ class ReplicaState:
             for optimizer in replica.optimizers:
                 yield from _replicated_of(optimizer, names, local)
         for other in replica.local_sgd or (replica.others if with_others else []):
-            if not isinstance(other, WireState):
+            if not isinstance(other, (WireState, Stream)):
                 for path, value in leaves(other.state_dict()):
                     yield f"{path[1:]} of {labels[id(other)]}", value
 

@@ -3,14 +3,19 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Sized
+from typing import Any
 
 import torch
 import torch.distributed as dist
-from torch.utils.data import Sampler
+from torch.utils.data import Sampler, WeightedRandomSampler
 
 from ..._recovery import check_unsigned
 from .._errors import Invalid
+from ..diagnosis._checksums import checksum
+
+_WEIGHTED_DRAW = WeightedRandomSampler.__iter__
 
 
 class ElasticBatchSampler(Sampler):  # type: ignore[misc]
@@ -23,6 +28,7 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
 
     Each sample appears once per epoch, on one rank. A last batch with fewer samples than the job
     may have ranks takes some from those before it. The order depends on ``seed`` and the epoch.
+    A WeightedRandomSampler in place of ``dataset`` draws each epoch's samples, also by ``seed``.
     """
 
     def __init__(
@@ -38,6 +44,13 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
         check_unsigned("ElasticBatchSampler: seed", seed, 62)
         if not isinstance(dataset, Sized):
             raise Invalid("ElasticBatchSampler: dataset has no length: pass a map-style data set")
+        self._weighted: Any = dataset if isinstance(dataset, Sampler) else None
+        if isinstance(dataset, Sampler) and type(dataset).__iter__ is not _WEIGHTED_DRAW:
+            raise Invalid(
+                f"ElasticBatchSampler: the draws of a {type(dataset).__name__} cannot be repeated: "
+                "pass a data set, such as a Subset, or a WeightedRandomSampler"
+            )
+        self._digest = checksum(getattr(self._weighted, "weights", None))
         self.batch_size, self.shuffle, self.seed = batch_size, shuffle, seed
         self.drop_last, self._total = drop_last, len(dataset)
         if not batch_size or not self._used:
@@ -59,7 +72,11 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
         rank, ranks = dist.get_rank(), dist.get_world_size()
         self._check(ranks)
         generator = torch.Generator().manual_seed(self.seed + self.epoch)
-        if self.shuffle:
+        if self._weighted is not None:
+            weighted = copy.copy(self._weighted)
+            weighted.generator = generator
+            order = torch.tensor(list(weighted), device="cpu")
+        elif self.shuffle:
             order = torch.randperm(self._total, generator=generator, device="cpu")
         else:
             order = torch.arange(self._total, device="cpu")
@@ -83,6 +100,14 @@ class ElasticBatchSampler(Sampler):  # type: ignore[misc]
         """Makes iterators begin at this step."""
         self._max_ranks = max_ranks
         self.epoch, self._first = divmod(step, len(self))
+
+    def _moves(self, step: int, *max_ranks: int) -> bool:
+        """Returns whether the step's first sample depends on which of these is the limit."""
+        starts = set()
+        for ranks in max_ranks:
+            self._seek(step, ranks)
+            starts.add(self._positions(self._first).start)
+        return len(starts) > 1
 
     def _positions(self, index: int) -> range:
         def begin(k: int) -> int:

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 
 from ... import _values
 from .._errors import Invalid
+from ..recovery._whole_files import publish as publish
 from ._refusal import reject
 
 _PREFIX = "_hocket-run-"  # push_to_hub() leaves out names that begin with an underscore
@@ -98,25 +99,6 @@ def _digest(path: str) -> str:
 
 def is_unchanged(checkpoint: Checkpoint) -> bool:
     return checkpoint.digest in ("", _digest(checkpoint.path))
-
-
-def _flush(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-
-
-def publish(partial: Path, path: Path) -> None:
-    """Gives a completely written file or folder its final name."""
-    for part in *partial.rglob("*"), partial:
-        _flush(part)
-    replaced = partial.with_name(f"{partial.name}.replaced")
-    if path.is_dir():
-        path.rename(replaced)
-    partial.replace(path)
-    shutil.rmtree(replaced, ignore_errors=True)
 
 
 def write_whole(path: Path, write: Callable[[Path], object]) -> None:
