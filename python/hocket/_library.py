@@ -189,6 +189,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_flight_blocked_ns": (c_uint64, [_P]),
     "hk_tool_flight_message": (None, [c_char_p]),
     "hk_tool_flight_versions": (None, [c_char_p]),
+    "hk_tool_flight_leave": (None, [c_char_p]),
     "hk_tool_flight_step": (None, [c_uint64]),
     "hk_tool_flight_stop": (c_size_t, [c_char_p, _P, c_size_t]),
     "hk_tool_flight_resume": (None, [c_char_p, c_char_p, c_size_t]),

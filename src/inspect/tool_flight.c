@@ -113,6 +113,15 @@ HK_API void hk_tool_flight_step(uint64_t step)
     hki_monitor_unlock(e);
 }
 
+HK_API void hk_tool_flight_leave(const char *text)
+{
+    hki_engine *e = hki_monitor_lock();
+    if (!e) return;
+    hki_flight_record *r = e->recorder.record;
+    hki_job_log_add(r, HK_FLIGHT_LEAVE, r->context.log.events.recoveries - 1, 0, "%s", text);
+    hki_monitor_unlock(e);
+}
+
 HK_API size_t hk_tool_flight_stop(const char *text, void *saved, size_t capacity)
 {
     hki_engine *e = capacity < sizeof(hk_flight_events) ? NULL : hki_monitor_lock();

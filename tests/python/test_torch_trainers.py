@@ -69,7 +69,7 @@ def test_one_survivor_saves_the_last_whole_step(number: int, step: int, tmp_path
 @pytest.mark.slow(after=1)
 @pytest.mark.parametrize(
     ("number", "cause"),
-    [(signal.SIGKILL, r"rank 0 \(.*\) died"), (signal.SIGTERM, "aborted by rank 0 .*SIGTERM")],
+    [(signal.SIGKILL, r"rank 0 \(.*\) died"), (signal.SIGTERM, "rank 0 received SIGTERM")],
 )
 def test_a_restart_continues_the_history(number, cause, tmp_path, build, monkeypatch) -> None:
     monkeypatch.setenv("HOCKET_FLIGHT_RECORDER", str(tmp_path))
@@ -84,9 +84,10 @@ def test_a_restart_continues_the_history(number, cause, tmp_path, build, monkeyp
 
     assert ranks.run(2, tmp_path, _train, signal.SIGTERM) == [75, 75]
     (second,) = json.loads(hocket("why", "--list", "--json"))["jobs"]
-    assert second["job"] == first["job"] and " aborted" in second["summary"]
-    stop = ["failure", "recovery", "stop"]
-    assert [e["event"] for e in second["history"]] == ["start", *stop, "recovery", *stop, "end"]
+    assert second["job"] == first["job"] and "received SIGTERM" in second["summary"]
+    first_stop = ["failure" if number == signal.SIGKILL else "leave", "recovery", "stop"]
+    events = ["start", *first_stop, "recovery", "leave", "recovery", "stop", "end"]
+    assert [e["event"] for e in second["history"]] == events
     assert re.match("2 ranks on 1 host, restarted at step [34]", second["history"][4]["text"])
     assert re.findall(r"ranks_expected\{.*\} (.*)", hocket("top", "--prometheus")) == ["3"]
     assert re.search(r"hocket_job_step\{.*\} [1-9]", hocket("top", "--prometheus"))

@@ -248,7 +248,8 @@ const char *cause_of_restart(const flight_job *job)
     const char *failure = "";
     for (const hk_flight_event *e = events; e < events + HK_FLIGHT_EVENTS && e->kind; e++) {
         if (last->kind == HK_FLIGHT_STOP) failure = "";
-        if (e->kind == HK_FLIGHT_FAILURE && !*failure) failure = e->text;
+        if ((e->kind == HK_FLIGHT_FAILURE || e->kind == HK_FLIGHT_LEAVE) && !*failure)
+            failure = e->text;
         last = e;
     }
     return job->running || last->kind != HK_FLIGHT_STOP ? NULL : failure;

@@ -39,6 +39,8 @@ HK_API void hk_tool_flight_exception(const char *text);
 HK_API void hk_tool_flight_versions(const char *text);
 /* Records how many training steps the job has finished. */
 HK_API void hk_tool_flight_step(uint64_t step);
+/* Replaces the failure before the latest recovery in the job's history by an orderly leave. */
+HK_API void hk_tool_flight_leave(const char *text);
 /* Logs that the ranks exit for a restart, and copies the job's id and history to `saved`. Returns
  * their size, or 0 if there is no job or they do not fit. */
 HK_API size_t hk_tool_flight_stop(const char *text, void *saved, size_t capacity);

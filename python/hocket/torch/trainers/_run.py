@@ -318,11 +318,15 @@ class Run:
     def _agree(self) -> tuple[int | None, bool]:
         """Returns the newest step, if there is one to save, and whether this rank saves it."""
         is_new = (self._has_begun or self.is_final) and not self._is_torn
-        if self._comm:
+        if before := self._comm:
             self._shrink()
         # Among equals, a disk's writer is a rank that has no notice.
         own = self.step if is_new else -1, not self._notice.exit, -self.rank, self._disk
         views = _resume.gather(self._comm, own)
+        reasons = [f"rank {r} received SIGTERM" for r, view in enumerate(views) if not view[1]]
+        reasons += [f"rank {r} has joined" for r, view in enumerate(views) if view[3] < 0]
+        if reasons and before and before.ranks == len(views):  # so the abort was no failure
+            library().free.hk_tool_flight_leave(reasons[0].encode())
         step = max(views)[0]
         is_writer = own == max(view for view in views if view[3] == self._disk) and own[0] == step
         return step if step >= 0 else None, is_writer and self._disk >= 0
