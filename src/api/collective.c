@@ -31,10 +31,10 @@ typedef struct call_args {
     hk_dtype dtype;
     hk_redop redop;
     int root;
+    int tag;              /* of a call that has no other option */
     const vector_args *v; /* vector variants only */
     bool try_now;         /* see hk_call */
     const hk_tool_options *tool;
-    int tag; /* of a call that has no other option */
 } call_args;
 
 static HKI_INLINED hk_status poll_failure(hk_comm *comm, const call_args *g)
@@ -450,7 +450,7 @@ static inline hk_status collective(hki_op op, const void *send, void *recv, size
                                    hk_dtype dtype, hk_redop redop, int root, const vector_args *v,
                                    hk_comm *comm, const hk_options *options, hk_request **request)
 {
-    const call_args g = {op, send, recv, count, dtype, redop, root, v, false, NULL, 0};
+    const call_args g = {op, send, recv, count, dtype, redop, root, 0, v, false, NULL};
     return collective_try_now(&g, comm, options, request);
 }
 

@@ -153,17 +153,10 @@ static bool place_label(hki_py_work *w, hki_py_element e, int access, void *at)
     return hki_py_label_of(e, &label) && memcpy(at, &label, sizeof label);
 }
 
-/* Sets *data to the array's memory, or to a staging buffer if the library cannot use that. order.c
- * fills that. */
-static bool locate(prepared_call *c, int operand, const hki_py_array *a, int access, void **data)
+static bool stage(prepared_call *c, int operand, const hki_py_array *a, int access, void **data)
 {
-    const size_t bytes = hki_py_bytes(a);
-    c->bytes += bytes;
-    hki_py_operand *o = &c->work->operands[operand];
-    *data = o->data = a->data;
-    o->bytes = bytes;
-    o->access = bytes ? access & (READS | WRITES) : 0;
-    if (HKI_LIKELY(a->is_dense && !(access & (COPIES | LABELED)))) return true;
+    const hki_py_operand *o = &c->work->operands[operand];
+    const size_t bytes = o->bytes;
     if (!(*data = hki_py_work_stage(c->work, operand, bytes + label_bytes(access))) ||
         (access & LABELED && !place_label(c->work, a->element, access, (char *)*data + bytes)))
         return false;
@@ -171,6 +164,21 @@ static bool locate(prepared_call *c, int operand, const hki_py_array *a, int acc
     hki_strided_init(&o->staging->array, a->data, a->element.bytes, a->fields, a->ndim, a->shape,
                      a->strides);
     return c->work->is_staged = true;
+}
+
+/* Sets *data to the array's memory, or to a staging buffer if the library cannot use that. order.c
+ * fills that. */
+static HKI_INLINED bool locate(prepared_call *c, int operand, const hki_py_array *a, int access,
+                               void **data)
+{
+    const size_t bytes = hki_py_bytes(a);
+    c->bytes += bytes;
+    hki_py_operand *o = &c->work->operands[operand];
+    *data = o->data = a->data;
+    o->bytes = bytes;
+    o->access = bytes ? access & (READS | WRITES) : 0;
+    return HKI_LIKELY(a->is_dense && !(access & (COPIES | LABELED))) ||
+           stage(c, operand, a, access, data);
 }
 
 static bool set_input(prepared_call *c, const hki_py_array *in, int access)

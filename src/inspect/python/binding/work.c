@@ -29,7 +29,8 @@ static void release_operands(hki_py_work *w)
         o->access = 0;
     }
     for (hki_py_operand *o = w->operands; o < w->operands + HKI_PY_OPERANDS; o++)
-        hki_py_owner_release(&o->owner); /* may run code that makes calls */
+        if (o->owner.object || o->owner.buffer.obj)
+            hki_py_owner_release(&o->owner); /* may run code that makes calls */
 }
 
 static void *scalar_result(hki_py_work *w)
