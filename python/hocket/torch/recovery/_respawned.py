@@ -15,14 +15,12 @@ from __future__ import annotations
 import functools
 import inspect
 import os
-import pickle
 import sys
 import traceback
 from collections.abc import Callable, Iterator
 from typing import Any, NoReturn
 from urllib.parse import parse_qsl, urlparse
 
-import torch
 import torch.distributed as dist
 from torch import Tensor
 
@@ -55,15 +53,6 @@ def _is_for_state() -> bool:
         if module.startswith("torch.nn."):  # a layer within DDP's forward pass
             break
     return False
-
-
-def _keeps_profiler_folder(tensor: Tensor) -> bool:
-    """Lightning broadcasts it before the first callback, which joins and restarts the script."""
-    if all(f.f_code.co_name != "__setup_profiler" for f, _ in traceback.walk_stack(None)):
-        return False
-    data = pickle.dumps(_patches.locals_of("object_broadcast")["object_list"][0])
-    tensor.copy_(torch.tensor(list(data) if tensor.dtype == torch.uint8 else [len(data)]))
-    return True
 
 
 def _refuse(what: str, *_: object, **__: object) -> NoReturn:
@@ -110,8 +99,7 @@ class SetUpGroup(ProcessGroup):
 
     def broadcast(self, tensors: list[Tensor], opts: Any = None) -> Any:
         if getattr(opts, "rootRank", 0) != self.rank() and not _is_for_state():
-            if not _keeps_profiler_folder(tensors[0]):
-                _refuse("broadcast")
+            _refuse("broadcast")
         return _work.work(None, tensors)
 
     def allgather(self, outs: list[list[Tensor]], ins: list[Tensor], opts: Any = None) -> Any:

@@ -51,6 +51,9 @@ class _FitRun(Run):
         self._restore_given = connector._restore_modules_and_callbacks
         connector._restore_modules_and_callbacks = self._restore
         self._hooks.callback(delattr, connector, "_restore_modules_and_callbacks")
+        self._connect = trainer.strategy.setup_environment
+        trainer.strategy.setup_environment = self.open
+        self._hooks.callback(delattr, trainer.strategy, "setup_environment")
         self._regrouping: Regrouping | None = None
         self._index = 0  # of the batch in its epoch
 
@@ -58,9 +61,6 @@ class _FitRun(Run):
         run, trainer = self, self._trainer
 
         class CheckpointOnFailure(self._package.Callback):  # type: ignore[misc,name-defined]
-            def setup(self, *_: object, **__: object) -> None:
-                run.open()
-
             def on_load_checkpoint(self, _trainer: Any, _module: Any, checkpoint: Any) -> None:
                 if run.resumed:
                     run._on_resume(checkpoint, run.resumed)
@@ -99,6 +99,8 @@ class _FitRun(Run):
         self._hooks.callback(lambda: trainer.callbacks.remove(callback))
 
     def open(self) -> None:
+        """A joining process joins here, before the collectives of any set-up hook."""
+        self._connect()
         super().open()
         trainer, callbacks = self._trainer, self._package.callbacks
         if any(getattr(callback, "monitor", None) for callback in trainer.checkpoint_callbacks):
