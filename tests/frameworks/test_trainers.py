@@ -222,7 +222,7 @@ def test_an_explicit_checkpoint(framework: str, name: str, step: int, tmp_path: 
 @both
 @pytest.mark.parametrize(
     ("before", "after", "step", "option"),
-    [(3, 2, 2, ""), (2, 3, 7, "uneven"), (3, 1, 4, "uneven"), (3, 4, 5, "tokens")],
+    [(3, 2, 2, ""), (2, 3, 7, "uneven"), (3, 1, 4, "odd"), (3, 4, 5, "tokens")],
 )
 def test_other_ranks_keep_the_global_batch(framework, before, after, step, option, tmp_path):
     attempt(framework, tmp_path, option, ranks=before, FAULT=f"*,update,{step},SIGTERM")

@@ -110,7 +110,9 @@ def samples(options: list[str]) -> list[dict[str, Any]]:
         tokens = AutoTokenizer.from_pretrained(PRETRAINED)(texts, return_tensors="pt").input_ids
         return [{"x": x, "labels": i % 8 // 4} for i, x in enumerate(tokens)]
     inputs = torch.randn(
-        SAMPLES - 8 * ("uneven" in options), 4, generator=torch.Generator().manual_seed(1)
+        SAMPLES - 8 * ("uneven" in options) - 7 * ("odd" in options),
+        4,
+        generator=torch.Generator().manual_seed(1),
     )
     return [{"x": x, "labels": int(x.sum() > 0)} for x in inputs]
 

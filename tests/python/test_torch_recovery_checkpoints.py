@@ -25,7 +25,12 @@ from torch.utils.data import DataLoader, RandomSampler, WeightedRandomSampler  #
 
 import hocket  # noqa: E402
 from hocket.torch import ElasticBatchSampler, FaultTolerant  # noqa: E402
-from hocket.torch.recovery import _checkpoints, _random_state, _state_transfer, _whole_files  # noqa: E402
+from hocket.torch.recovery import (  # noqa: E402
+    _checkpoints,
+    _random_state,
+    _state_transfer,
+    _whole_files,
+)
 
 SAMPLES, BATCH, EPOCHS, STEPS = 13, 4, 3, 12  # the last batch of an epoch has one sample
 _numbers = itertools.count()

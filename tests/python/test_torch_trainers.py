@@ -135,6 +135,15 @@ def test_which_checkpoint_resumes(tmp_path: Path) -> None:
     assert _open(tmp_path, "a", "other").resumed is None
 
 
+def test_a_moved_run_resumes_and_a_lost_checkpoint_is_refused(tmp_path: Path) -> None:
+    _add(_open(tmp_path / "old", "a").record, 1)
+    (tmp_path / "old").rename(new := tmp_path / "new")
+    assert _open(new, "a").resumed.path == str(new / "a1")
+    (new / "a1").unlink()
+    with pytest.raises(hocket.Unsupported, match="is gone: restore it"):
+        _open(new, "a")
+
+
 def test_only_its_launch_or_its_name_resumes_a_run(tmp_path: Path, monkeypatch, capsys) -> None:
     monkeypatch.setenv("HOCKET_LAUNCH", "first")
     record = _open(tmp_path).record

@@ -162,7 +162,12 @@ class Record:
         if not (content := _read(self._file)):
             return None
         self._recorded_origin, self._periodic, fields = content
-        return Checkpoint(*fields) if os.path.exists(fields[0]) else None
+        path = self.folder.parent / fields[0]
+        return Checkpoint(str(path), *fields[1:]) if path.exists() else None
+
+    def has_lost_checkpoint(self) -> bool:
+        is_asked_for = self._file.exists() and not self.newest()
+        return is_asked_for and self.origin in (None, self._recorded_origin)
 
     def resumable(self) -> Checkpoint | None:
         """Returns the newest checkpoint, unless the program asks for another start."""
@@ -194,21 +199,24 @@ class Record:
     def forget(self) -> None:
         self._file.unlink(missing_ok=True)
 
+    def _write(self, origin: str | None, checkpoint: Checkpoint) -> None:
+        """The path is relative, so that the output folder may be moved."""
+        path, root = Path(checkpoint.path), self.folder.parent
+        stored = str(path.relative_to(root) if path.is_relative_to(root) else path)
+        text = json.dumps([origin, self._periodic, checkpoint._replace(path=stored)])
+        write_whole(self._file, lambda partial: partial.write_text(text))
+
     def expect_rewrite(self, path: Path) -> None:
         """Call it before this run replaces a file, so that a kill leaves no wrong digest."""
         if (newest := self.newest()) and newest.path == str(path):
-            text = json.dumps([self._recorded_origin, self._periodic, newest._replace(digest="")])
-            write_whole(self._file, lambda partial: partial.write_text(text))
+            self._write(self._recorded_origin, newest._replace(digest=""))
 
     def add(self, checkpoint: Checkpoint) -> None:
         previous = self.newest()
         if not checkpoint.is_temporary:
             self._periodic = checkpoint.path
-        checkpoint = checkpoint._replace(digest=_digest(checkpoint.path))
-        text = json.dumps(
-            [self._recorded_origin if previous else self.origin, self._periodic, checkpoint]
-        )
-        write_whole(self._file, lambda path: path.write_text(text))
+        origin = self._recorded_origin if previous else self.origin
+        self._write(origin, checkpoint._replace(digest=_digest(checkpoint.path)))
         if previous and previous.path != checkpoint.path:
             _remove_if_temporary(previous)
 

@@ -35,6 +35,7 @@ class _Found(NamedTuple):
     newest: Checkpoint | None = None
     origin: str | None = None
     history: bytes | None = None
+    has_lost_checkpoint: bool = False
 
 
 def gather(comm: Comm | None, value: Any) -> list[Any]:
@@ -75,8 +76,9 @@ def _look(record: Record, launchers: set[str], partial: Path) -> _Found:
             f"anew, delete {record.folder}"
         )
     record.remove_partial_files(partial)
+    is_lost = not newest and record.has_lost_checkpoint()
     first_ranks = record.first_ranks(launchers, newest)
-    return _Found("", first_ranks, newest, record.origin, record.take_history())
+    return _Found("", first_ranks, newest, record.origin, record.take_history(), is_lost)
 
 
 def _copy(comm: Comm, source: int, path: Path, partial: Path) -> None:
@@ -144,6 +146,8 @@ def open_run(comm: Comm | None, root: str, name: str | None, requested: object) 
     for f in found.values():
         if f.refusal:
             reject(f.refusal)
+        if f.has_lost_checkpoint and not any(other.newest for other in found.values()):
+            reject(f"the checkpoint that {record.folder} names is gone: restore it, or delete that")
         if f.newest and f.newest.has_ended and not name:
             reject(
                 f"the run in {record.folder} has finished, and this may be it or the script's next "

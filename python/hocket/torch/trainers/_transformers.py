@@ -125,8 +125,8 @@ class _TrainerRun(Run):
             batch_size, drop_last = batches.batch_size, batches.drop_last
 
         def shards() -> list[Any]:
-            drawn, ranks = Drawn(batches), regrouping.first_ranks
-            return [shard(drawn, ranks, rank) for rank in range(ranks)]
+            drawn, ranks = list(batches), regrouping.first_ranks  # a shard pads its last in place
+            return [shard(Drawn(map(list, drawn)), ranks, rank) for rank in range(ranks)]
 
         length = len(shard(batches, regrouping.first_ranks))
         vars(base)["batch_sampler"] = regrouping.follow(batches, length, shards)
