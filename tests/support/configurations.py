@@ -185,6 +185,8 @@ EXCUSED = {
         HOCKET_TIMEOUT HOCKET_INIT_TIMEOUT HOCKET_STALL hk_config.timeout_us
         hk_config.init_timeout_us hk_comm_set_timeout""",
     "it needs joining hosts; see tests/recovery": "FaultTolerant.max_ranks",
+    "it needs restarts; see test_torch_recovery_checkpoints.py": """
+        FaultTolerant.checkpoint FaultTolerant.checkpoint_every""",
     "it names a trainer's run; see tests/frameworks": "HOCKET_RUN",
     "it only changes the log": "HOCKET_DEBUG HOCKET_DEBUG_SUBSYS HOCKET_DEBUG_FILE HOCKET_QUIET",
     "it only ends a trace; see tests/diagnosis": "HOCKET_TRACE_BYTES",
