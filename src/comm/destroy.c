@@ -166,8 +166,7 @@ static void withdraw(hk_comm *comm)
         hki_engine_wait(comm->engine, reaches_all, remote, hki_now_us() + HKI_REPORT_US);
 }
 
-/* Lets the ranks that stay tell an orderly leave from a failure. 143 is the exit code of SIGTERM.
- */
+/* Lets the other ranks tell an orderly leave from a failure. 143 is the exit code of SIGTERM. */
 static void announce_leave(hk_comm *comm)
 {
     const hk_flight_header *h = &comm->engine->recorder.record->header;

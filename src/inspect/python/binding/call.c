@@ -416,17 +416,23 @@ static bool prepare_sendrecv(prepared_call *c)
     return true;
 }
 
+void hki_py_read_message(void *list, ptrdiff_t index, hki_py_buffer *buffer, int *peer, int *tag)
+{
+    void *data;
+    const bool is_valid = hki_py.PyArg_ParseTuple(hki_py.PyList_GetItem(list, index), "Oii", &data,
+                                                  peer, tag) &&
+                          !hki_py.PyObject_GetBuffer(data, buffer, 0);
+    HKI_ASSERT(is_valid);
+}
+
 static hk_status send_list(prepared_call *c, hk_comm *comm)
 {
-    void *list = c->from->arguments[P_ARRAY], *data;
+    void *list = c->from->arguments[P_ARRAY];
     hk_status status = HK_OK;
     for (ptrdiff_t i = 0; !status && i < hki_py.PyList_Size(list); i++) {
         hki_py_buffer buffer;
         int peer;
-        const bool is_valid = hki_py.PyArg_ParseTuple(hki_py.PyList_GetItem(list, i), "Oii", &data,
-                                                      &peer, &c->options.tag) &&
-                              !hki_py.PyObject_GetBuffer(data, &buffer, 0);
-        HKI_ASSERT(is_valid);
+        hki_py_read_message(list, i, &buffer, &peer, &c->options.tag);
         status = hk_send(buffer.buf, (size_t)buffer.len, HK_U8, peer, comm, &c->options, NULL);
         hki_py.PyBuffer_Release(&buffer);
     }

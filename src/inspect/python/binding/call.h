@@ -42,7 +42,7 @@ typedef struct hki_py_rows {
     hki_py_label label;
     uint32_t shape_hash;     /* of the axes after the first */
     uint32_t ndim, shape[4]; /* the first few of those */
-    uint64_t is_blank;
+    uint64_t is_blank;       /* numpy.array([]), which goes with rows of any type and shape */
 } hki_py_rows;
 
 typedef struct hki_py_call {
@@ -78,6 +78,9 @@ static inline hki_py_call hki_py_step(const hki_py_call *outer, int operation, v
 void *hki_py_run_step(hki_py_call *outer, hki_py_call *step);
 /* Runs a blocking step, and drops its result. `out` may be NULL. */
 bool hki_py_transfer(hki_py_call *outer, int operation, void *array, void *out, int peer, int tag);
+
+/* Reads an entry of an HKI_PY_SEND_LIST. The caller releases the buffer. */
+void hki_py_read_message(void *list, ptrdiff_t index, hki_py_buffer *, int *peer, int *tag);
 
 /* Puts the exception aside until the method returns, so that this rank can tell the others in the
  * first step. Otherwise their call would match its next one. Returns false for Ctrl-C. */

@@ -402,7 +402,7 @@ void *hki_py_send_object(hki_py_call *c)
 /* Leaves a received object to the next recv_object. The exception stays set. */
 static void put_back(hki_py_call *c, const pickled_object *p, void *header)
 {
-    void *error[3], *messages = NULL, *data;
+    void *error[3], *messages = NULL;
     hki_py.PyErr_Fetch(&error[0], &error[1], &error[2]);
     object_announcement a;
     memcpy(&a, header_at(header, 0), sizeof a);
@@ -411,10 +411,7 @@ static void put_back(hki_py_call *c, const pickled_object *p, void *header)
     for (ptrdiff_t i = c->has_issued ? 0 : hki_py.PyList_Size(messages); i--;) {
         hki_py_buffer buffer;
         int peer, tag;
-        const bool is_valid = hki_py.PyArg_ParseTuple(hki_py.PyList_GetItem(messages, i), "Oii",
-                                                      &data, &peer, &tag) &&
-                              !hki_py.PyObject_GetBuffer(data, &buffer, 0);
-        HKI_ASSERT(is_valid);
+        hki_py_read_message(messages, i, &buffer, &peer, &tag);
         hki_py_interrupt_put_back(c->queue, buffer.buf, (size_t)buffer.len, HK_U8, peer, tag);
         hki_py.PyBuffer_Release(&buffer);
     }

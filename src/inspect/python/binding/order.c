@@ -126,8 +126,8 @@ static void search(conflict_search *s, hki_tree_node *node)
     }
 }
 
-/* Sets a bit in *deferred for each operand whose data is not there yet. */
-static bool find_events(hki_py_work *w, hki_py_after *after, unsigned *deferred)
+/* Sets a bit in w->deferred for each operand whose data is not there yet. */
+static bool find_events(hki_py_work *w, hki_py_after *after)
 {
     bool has_failed = false;
     hki_lock_take(lock_of(w));
@@ -138,8 +138,8 @@ static bool find_events(hki_py_work *w, hki_py_after *after, unsigned *deferred)
         s.end = hki_strided_extent(s.layout, &s.start);
         s.end += s.start;
         search(&s, w->queue->index);
-        *deferred |= (unsigned)(s.reads_result && o->staging && o->access & HKI_PY_READS)
-                     << (o - w->operands);
+        w->deferred |= (unsigned)(s.reads_result && o->staging && o->access & HKI_PY_READS)
+                       << (o - w->operands);
         has_failed |= s.has_failed;
     }
     if (after->count) hki_progress_need_now(w->queue->comm->engine);
@@ -175,10 +175,9 @@ static bool defer(hki_py_work *w, hki_py_after *after)
 bool hki_py_order_prepare(hki_py_work *w, hki_py_context context, hki_py_after *after)
 {
     hki_py_queue *q = w->queue;
-    w->deferred = 0;
     if (q->first && q->is_open && !hki_comm_usable(q->comm)) {
         start_index(q);
-        if (!find_events(w, after, &w->deferred) || (w->deferred && !defer(w, after)))
+        if (!find_events(w, after) || (w->deferred && !defer(w, after)))
             return hki_py.PyErr_NoMemory() != NULL;
         if (after->count > HKI_AFTER_MAX)
             return HKI_PY_INVALID(context,

@@ -7,13 +7,19 @@
 
 #define TEXT_BYTES 96
 
-/* Checks an input before anything is sent. Gives its shape and type, but not its memory. */
-static bool inspect(const hki_py_call *c, void *object, const char *name, hki_py_array *a)
+/* Keeps no reference to the array, so its memory may not be used. */
+static bool describe(const hki_py_call *c, void *object, const char *name, hki_py_array *a)
 {
     hki_py_owner owner = {0};
     const bool ok = hki_py_describe(a, &owner, object, false, c->context, name);
     hki_py_owner_release(&owner);
-    return ok &&
+    return ok;
+}
+
+/* Checks an input before anything is sent. Gives its shape and type. */
+static bool inspect(const hki_py_call *c, void *object, const char *name, hki_py_array *a)
+{
+    return describe(c, object, name, a) &&
            (a->ndim ||
             HKI_PY_INVALID(c->context, "%s has no first axis: pass one or more dimensions", name));
 }
@@ -55,14 +61,11 @@ static bool are_alike(const hki_py_rows *a, const hki_py_rows *b)
     return a->label.element.bits == b->label.element.bits && a->shape_hash == b->shape_hash;
 }
 
-/* numpy.array([]) has no rows, and cannot tell their type or shape. It goes with any. */
-static bool is_blank(const hki_py_rows *rows) { return rows->is_blank; }
-
 /* Returns the index of the first entry that is not blank, or else 0. */
 static int first_typed(const hki_py_rows *each, int n)
 {
     int i = 0;
-    while (i < n && is_blank(&each[i]))
+    while (i < n && each[i].is_blank)
         i++;
     return i % n;
 }
@@ -92,7 +95,7 @@ static const char *rows_text(const hki_py_rows *rows, char text[TEXT_BYTES])
 static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
 {
     const int rank = c->queue->rank;
-    const int model = is_blank(&each[rank]) ? first_typed(each, c->queue->ranks) : rank;
+    const int model = each[rank].is_blank ? first_typed(each, c->queue->ranks) : rank;
     const hki_py_rows *own = &each[model];
     int refusals = 0, first = 0;
     for (int r = 0; r < c->queue->ranks; r++)
@@ -103,7 +106,7 @@ static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
                               first);
     }
     for (int r = 0; r < c->queue->ranks; r++) {
-        if (are_alike(&each[r], own) || is_blank(&each[r])) continue;
+        if (are_alike(&each[r], own) || each[r].is_blank) continue;
         char ours[TEXT_BYTES], theirs[TEXT_BYTES], who[24] = "this rank";
         if (model != rank) snprintf(who, sizeof who, "rank %d", model);
         hki_py_raise(hki_py_state.mismatch, c->context,
@@ -116,8 +119,7 @@ static bool check_rows(hki_py_call *c, const hki_py_rows *each, bool is_shared)
     return true;
 }
 
-/* Returns an array with the type and shape that the ranks have agreed on: this one, unless blank.
- */
+/* Returns an array with the type and shape that the ranks agree on: this one, unless blank. */
 static void *typed(const hki_py_call *c, void *array, const hki_py_rows *each)
 {
     void *out = hki_py_optional(c, P_OUT);
@@ -280,9 +282,7 @@ static void *scatter_shapes(hki_py_call *c, void *parts)
 static bool describe_memory(const hki_py_call *c, void *object, hki_strided *memory)
 {
     hki_py_array a;
-    hki_py_owner owner = {0};
-    const bool ok = hki_py_describe(&a, &owner, object, false, c->context, "out");
-    hki_py_owner_release(&owner);
+    const bool ok = describe(c, object, "out", &a);
     if (ok)
         hki_strided_init(memory, a.data, a.items ? a.element.bytes : 0, NULL, a.items ? a.ndim : 0,
                          a.shape, a.strides);
@@ -321,10 +321,11 @@ static bool read_entries(const hki_py_call *c, void *parts, hki_py_rows *each, i
     for (int r = 0; r < c->queue->ranks; r++)
         if (!read_rows(c, hki_py.PyTuple_GetItem(parts, r), "an entry of arrays", &each[r]))
             return false;
-    const hki_py_rows *rows = &each[ *model = first_typed(each, c->queue->ranks)];
+    *model = first_typed(each, c->queue->ranks);
+    const hki_py_rows *rows = &each[*model];
     for (int r = 0; r < c->queue->ranks; r++) {
         char first[TEXT_BYTES], other[TEXT_BYTES];
-        if (is_blank(&each[r])) {
+        if (each[r].is_blank) {
             each[r] = *rows;
             each[r].count = 0;
         }
