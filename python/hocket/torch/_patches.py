@@ -209,11 +209,6 @@ FRAMES = {
         ("backend", "pg_options"),
         "A rendezvous handler is not told the backend.",
     ),
-    "object_broadcast": Frame(
-        f"{_C10D}:broadcast_object_list",
-        ("object_list",),
-        "In the set-up of a joining process, Lightning's profiler keeps its own folder.",
-    ),
     "sampler": Frame(
         f"{_SAMPLER}.__iter__",
         ("self",),
