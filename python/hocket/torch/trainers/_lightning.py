@@ -45,15 +45,12 @@ class _FitRun(Run):
         self._is_validation_due = self._is_validating = False
         plugin = _checkpoint_io(trainer)
         self._save_file = plugin.save_checkpoint
-        plugin.save_checkpoint = self._save_periodic
-        self._hooks.callback(delattr, plugin, "save_checkpoint")
+        self._override(plugin, save_checkpoint=self._save_periodic)
         connector = trainer._checkpoint_connector
         self._restore_given = connector._restore_modules_and_callbacks
-        connector._restore_modules_and_callbacks = self._restore
-        self._hooks.callback(delattr, connector, "_restore_modules_and_callbacks")
+        self._override(connector, _restore_modules_and_callbacks=self._restore)
         self._connect = trainer.strategy.setup_environment
-        trainer.strategy.setup_environment = self.open
-        self._hooks.callback(delattr, trainer.strategy, "setup_environment")
+        self._override(trainer.strategy, setup_environment=self.open)
         self._regrouping: Regrouping | None = None
         self._index = 0  # of the batch in its epoch
 
@@ -115,16 +112,15 @@ class _FitRun(Run):
                 self.reject_regrouping(name)
         if any(isinstance(c, callbacks.GradientAccumulationScheduler) for c in trainer.callbacks):
             self.reject_regrouping("a GradientAccumulationScheduler")
-        self._regrouping, trainer.accumulate_grad_batches = regrouping, regrouping.accumulation
-        self._hooks.callback(setattr, trainer, "accumulate_grad_batches", self._accumulation)
+        self._regrouping = regrouping
+        self._override(trainer, accumulate_grad_batches=regrouping.accumulation)
         connector, prepare = trainer._data_connector, trainer._data_connector._prepare_dataloader
 
         def prepare_dataloader(loader: Any, shuffle: bool, mode: Any) -> Any:
             loader = prepare(loader, shuffle=shuffle, mode=mode)
             return self._regroup(loader, regrouping) if mode.value == "train" else loader
 
-        connector._prepare_dataloader = prepare_dataloader
-        self._hooks.callback(delattr, connector, "_prepare_dataloader")
+        self._override(connector, _prepare_dataloader=prepare_dataloader)
 
     def _regroup(self, loader: Any, regrouping: Regrouping) -> Any:
         batches: Any = getattr(loader, "batch_sampler", None)

@@ -4,12 +4,12 @@
 from __future__ import annotations
 
 import os
-import sys
 from typing import NoReturn
 
 import torch.distributed as dist
 
 from .._errors import Unsupported
+from ..extension._build_lock import report
 
 
 def _rank() -> object:
@@ -17,7 +17,7 @@ def _rank() -> object:
 
 
 def say(text: str) -> None:
-    print(f"hocket: rank {_rank()}: {text}", file=sys.stderr, flush=True)
+    report(f"rank {_rank()}: {text}")
 
 
 def reject(text: str, error: type[Exception] = Unsupported) -> NoReturn:

@@ -14,7 +14,7 @@ import contextlib
 import copy
 import ctypes
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, NoReturn
 
 import torch
@@ -38,6 +38,19 @@ _FAILURES = (_errors.PeerLost, _errors.Timeout, _errors.Aborted)
 _MAX_BUFFER_ELEMENTS = 1 << 16  # of running statistics, which a forward pass changes
 _HISTORY_BYTES = 1 << 13  # more than the library needs
 _SHARDED = {"DTensor", "ShardedTensor", "FullyShardedDataParallel", "ZeroRedundancyOptimizer"}
+
+
+@contextlib.contextmanager
+def setting(target: Any, **values: Any) -> Iterator[None]:
+    attributes = vars(target)
+    before = {name: attributes[name] for name in values if name in attributes}
+    attributes.update(values)
+    try:
+        yield
+    finally:
+        for name in values:
+            del attributes[name]
+        attributes.update(before)
 
 
 def _check(model: Any, optimizers: Sequence[Any]) -> None:
@@ -204,6 +217,10 @@ class Run:
     def barrier(self) -> None:
         if self._comm:
             self._comm.barrier()
+
+    def _override(self, target: Any, **values: Any) -> None:
+        """Sets attributes of the framework's object until the run ends."""
+        self._hooks.enter_context(setting(target, **values))
 
     def _note_update(self, *_: object) -> None:
         self._is_torn = self._replica is None

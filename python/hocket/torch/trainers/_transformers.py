@@ -6,12 +6,10 @@ After a restart, an interrupted evaluation is skipped.
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import os
 import shutil
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -21,20 +19,7 @@ from . import _record
 from ._record import Checkpoint
 from ._refusal import reject, reject_sharding
 from ._regrouping import Regrouping
-from ._run import Run
-
-
-@contextlib.contextmanager
-def _setting(target: Any, **values: Any) -> Iterator[None]:
-    attributes = vars(target)
-    before = {name: attributes[name] for name in values if name in attributes}
-    attributes.update(values)
-    try:
-        yield
-    finally:
-        for name in values:
-            del attributes[name]
-        attributes.update(before)
+from ._run import Run, setting
 
 
 def _skip_in_same_epoch(skip: Any, loader: Any, *arguments: Any, **options: Any) -> Any:
@@ -50,9 +35,8 @@ def _save_untied(trainer: Any, save: Any, folder: str, state_dict: Any = None) -
     if not hasattr(trainer.accelerator.unwrap_model(trainer.model), "save_pretrained"):
         state_dict, seen = state_dict or trainer.model.state_dict(), set()
         for name, tensor in state_dict.items():
-            if (
-                storage := tensor.untyped_storage().data_ptr()
-            ) in seen or not tensor.is_contiguous():
+            storage = tensor.untyped_storage().data_ptr()
+            if storage in seen or not tensor.is_contiguous():
                 state_dict[name] = tensor.clone(memory_format=torch.contiguous_format)
             seen.add(storage)
     save(folder, state_dict)
@@ -66,17 +50,15 @@ class _TrainerRun(Run):
         self._save_checkpoint = trainer._save_checkpoint
         self._initial_values = trainer.set_initial_training_values
         self._load_optimizer = trainer._load_optimizer_and_scheduler
-        self._hooks.enter_context(
-            _setting(
-                trainer,
-                _save_checkpoint=self._save_periodic,
-                _load_optimizer_and_scheduler=self._load_optimizer_on_cpu,
-                set_initial_training_values=self._without_epochs_if_final,
-            )
+        self._override(
+            trainer,
+            _save_checkpoint=self._save_periodic,
+            _load_optimizer_and_scheduler=self._load_optimizer_on_cpu,
+            set_initial_training_values=self._without_epochs_if_final,
         )
         if skip := getattr(package.trainer, "skip_first_batches", None):
             in_epoch = functools.partial(_skip_in_same_epoch, skip)
-            self._hooks.enter_context(_setting(package.trainer, skip_first_batches=in_epoch))
+            self._override(package.trainer, skip_first_batches=in_epoch)
 
     def __enter__(self) -> None:
         run, trainer = self, self._trainer
@@ -156,25 +138,26 @@ class _TrainerRun(Run):
         def get_batch_samples(*arguments: Any) -> Any:
             nonlocal index
             index = trainer.state.global_step % regrouping.steps * regrouping.accumulation
-            with _setting(trainer, _get_num_items_in_batch=count_without_fillers):
+            with setting(trainer, _get_num_items_in_batch=count_without_fillers):
                 return get_batches(*arguments)
 
         def training_step(*arguments: Any) -> Any:
             nonlocal index
             weight, accumulated = regrouping.weight(index), regrouping.accumulated(index)
             index += 1
-            with _setting(trainer, current_gradient_accumulation_steps=accumulated):
-                with _setting(
+            with setting(trainer, current_gradient_accumulation_steps=accumulated):
+                with setting(
                     trainer.accelerator, backward=lambda x, **o: backward(x * weight, **o)
                 ):
                     return train(*arguments) * weight
 
-        for setting in (
-            _setting(args, gradient_accumulation_steps=regrouping.accumulation),
-            _setting(trainer, get_train_dataloader=lambda: self._regroup(get_loader(), regrouping)),
-            _setting(trainer, get_batch_samples=get_batch_samples, training_step=training_step),
-        ):
-            self._hooks.enter_context(setting)
+        self._override(args, gradient_accumulation_steps=regrouping.accumulation)
+        self._override(
+            trainer,
+            get_train_dataloader=lambda: self._regroup(get_loader(), regrouping),
+            get_batch_samples=get_batch_samples,
+            training_step=training_step,
+        )
 
     def _without_epochs_if_final(self, *arguments: Any, **options: Any) -> tuple[Any, ...]:
         """The Trainer asks whether to stop only after a step."""
@@ -185,7 +168,7 @@ class _TrainerRun(Run):
         """Transformers 4 passes the device cpu:0 to torch.load, which refuses it."""
         args = self._trainer.args
         device = torch.device("cpu") if args.device.type == "cpu" else args.device
-        with _setting(args, _setup_devices=device):
+        with setting(args, _setup_devices=device):
             self._load_optimizer(checkpoint)
 
     def _path(self) -> Path:
@@ -199,8 +182,8 @@ class _TrainerRun(Run):
     def _save_in(self, folder: Path) -> Path:
         trainer, path = self._trainer, self._path()
         partial = folder / path.name
-        with _setting(trainer, _get_output_dir=lambda trial: str(folder)):
-            with _setting(trainer, _push_from_checkpoint=lambda _: None):
+        with setting(trainer, _get_output_dir=lambda trial: str(folder)):
+            with setting(trainer, _push_from_checkpoint=lambda _: None):
                 self._save_checkpoint(trainer.model_wrapped, None)
         if trainer.state.best_model_checkpoint == str(partial):
             trainer.state.best_model_checkpoint = os.path.join(trainer.args.output_dir, path.name)
@@ -244,11 +227,11 @@ class _TrainerRun(Run):
             path, is_due = self.record.folder / path.name, False
         state = trainer.args.distributed_state
         alone = type(state.distributed_type).NO  # the Trainer then runs no collective
-        with _setting(state, distributed_type=alone, process_index=0, local_process_index=0):
+        with setting(state, distributed_type=alone, process_index=0, local_process_index=0):
             untied = functools.partial(_save_untied, trainer, trainer._save)
-            with _setting(trainer.args, save_only_model=False), _setting(trainer, _save=untied):
+            with setting(trainer.args, save_only_model=False), setting(trainer, _save=untied):
                 # A model's save_pretrained() asks torch, and writes nothing on another rank.
-                with _setting(torch.distributed, get_rank=lambda group=None: 0):
+                with setting(torch.distributed, get_rank=lambda group=None: 0):
                     partial = self._save_in(self.partial / f"rank-{self.rank}")
         _record.publish(partial, path)
         return self._checkpoint(path, is_temporary=not is_due)
