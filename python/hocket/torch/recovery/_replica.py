@@ -116,8 +116,8 @@ class Replica:
         return list(dict.fromkeys(p for model in self.models for p in model.parameters()))
 
     def cuda_device(self) -> Any:
-        parameters = self.parameters() if torch.cuda.is_initialized() else []
-        return next((p.device for p in parameters if p.is_cuda), None)
+        models = self.models if torch.cuda.is_initialized() else []
+        return next((p.device for model in models for p in model.parameters() if p.is_cuda), None)
 
     def optimized(self) -> list[Tensor]:
         return [p for o in self.optimizers for group in o.param_groups for p in group["params"]]
