@@ -26,10 +26,10 @@ from torch.utils.data import DataLoader, RandomSampler, WeightedRandomSampler  #
 import hocket  # noqa: E402
 from hocket.torch import ElasticBatchSampler, FaultTolerant  # noqa: E402
 from hocket.torch.recovery import (  # noqa: E402
+    _atomic_files,
     _checkpoints,
     _random_state,
     _state_transfer,
-    _whole_files,
 )
 
 SAMPLES, BATCH, EPOCHS, STEPS = 13, 4, 3, 12  # the last batch of an epoch has one sample
@@ -163,7 +163,9 @@ def killed(rank, ranks, place, root, seed):
     pids[rank] = os.getpid()
     dist.all_reduce(pids)
     lines, steps = itertools.count(-random.Random(seed).randrange(2500)), []
-    files = [m.__file__ for m in (_checkpoints, _state_transfer, _whole_files, torch.serialization)]
+    files = [
+        m.__file__ for m in (_checkpoints, _state_transfer, _atomic_files, torch.serialization)
+    ]
 
     def trace(frame, event, _):
         if event == "line" and not next(lines):

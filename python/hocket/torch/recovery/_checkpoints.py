@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The checkpoints of a FaultTolerant run, in a folder that each host may have on its own disk.
 
-A file gets its name only once it is whole, and then replaces the older ones. The name has the step,
-and a random identifier of the run, so that the leftovers of another run are never mixed in.
+A file is written atomically, and then replaces the older ones. The name has the step, and a random
+identifier of the run, so that the leftovers of another run are never mixed in.
 
 Saving needs no other rank. Of those that share a disk, the first to take the lock writes.
 """
@@ -29,9 +29,9 @@ from ..._errors import escaped
 from .._errors import Invalid
 from ..diagnosis._checksums import Ranks
 from . import _state_transfer, _tensor_table
+from ._atomic_files import publish
 from ._replica_checks import reject
 from ._unpickler import AllowList
-from ._whole_files import publish
 
 _VERSION = 1
 _INTERVAL_SECONDS = 60.0
@@ -108,7 +108,7 @@ class Checkpoints:
                 reject(f"{path} is of another run than the job's other checkpoints: remove one run")
 
     def open(self, ranks: Ranks) -> tuple[int, int]:
-        """A collective. Returns the step of the newest whole checkpoint or -1, and who has it."""
+        """A collective. Returns the step of the last complete checkpoint or -1, and its rank."""
         self.job = ranks.gather(_random_identifier())[0]
         with together(ranks):
             self._acquire()

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from ... import _values
 from .._errors import Invalid
-from ..recovery._whole_files import publish as publish
+from ..recovery._atomic_files import publish as publish
 from ._refusal import reject
 
 _PREFIX = "_hocket-run-"  # push_to_hub() leaves out names that begin with an underscore

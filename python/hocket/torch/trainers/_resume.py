@@ -20,7 +20,7 @@ _CHUNK_BYTES = 16 << 20
 
 class Opened(NamedTuple):
     record: Record
-    partial: Path  # a folder for files that are not whole yet
+    partial: Path  # a folder for incomplete files
     disks: list[int]  # the leader of each rank
     first_ranks: int
     resumed: Checkpoint | None

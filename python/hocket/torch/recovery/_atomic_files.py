@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes files that are whole or absent, whenever the process or its host dies."""
+"""Atomic writes: a file is complete or absent, whenever the process or its host dies."""
 
 from __future__ import annotations
 
