@@ -80,7 +80,7 @@ list(FILTER UNIT_TESTS EXCLUDE REGEX ${needs_cuda})
 # rewrites.
 set(THREAD_TESTS async_test conformance_test endurance_test mismatch_test os_test recorder_test
     semantics_test shrink_test stats_test train_test train_wire_test local_sgd_test train_state_test
-    wire_test p2p_fast_path_test threads_test)
+    wire_test p2p_fast_path_test threads_test watch_test)
 set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)

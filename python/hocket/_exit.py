@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from ._library import library
 
+before_clean_exit: list[Callable[[], None]] = []  # before os._exit(0) alone, and first
 # Run before os._exit(0), and before an uncaught exception is reported to the other ranks.
 before_abrupt_exit: list[Callable[[], None]] = []
 before_error_exit: list[Callable[[], None]] = []  # before os._exit with another code
@@ -34,6 +35,8 @@ class _Exit:
     def __call__(self, status: int) -> NoReturn:
         try:
             if status == 0:
+                for hook in before_clean_exit:
+                    hook()
                 prepare_abrupt_exit()
                 library().hold.hk_announce_exit()
             else:

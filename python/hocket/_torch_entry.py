@@ -6,6 +6,7 @@ hocket (torch.distributed.backends).
 from __future__ import annotations
 
 _VARIABLES = "HOCKET_REPLACE", "HOCKET_CHECK_REPLICAS", "HOCKET_OPTIMIZE", "HOCKET_GRADIENT_WIRE"
+_VARIABLES += ("HOCKET_WATCH",)
 
 
 def register() -> None:

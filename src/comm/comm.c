@@ -129,6 +129,7 @@ bool hki_comm_pump(hk_comm *comm)
     HKI_DEBUG_ASSERT(hki_lock_held(&comm->engine->lock));
     const bool leaving = comm->tasks.teardown != HKI_IN_USE;
     if ((!comm->tasks.unfinished && !leaving) || hki_is_broken(&comm->tasks)) return false;
+    if (HKI_UNLIKELY(comm->tasks.watch != NULL) && !leaving) return false;
     const uint64_t before = comm->engine->progress;
     hki_task_pump(&comm->tasks);
     if (comm->tasks.p2p.open && !hki_stopped(&comm->tasks)) hki_p2p_pump(&comm->tasks);

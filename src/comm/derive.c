@@ -108,3 +108,29 @@ hk_status hki_comm_create_group(hk_comm *parent, const int *ranks, uint32_t n, i
     hki_lock_give(&parent->engine->lock);
     return status;
 }
+
+hk_comm *hki_comm_create_private(const hk_comm *comm, uint64_t key, uint64_t timeout_us)
+{
+    const hki_shape *shape = &comm->routes.shape;
+    hki_settings settings = comm->settings;
+    settings.unrecorded = true;
+    settings.stall_us = HKI_NO_LIMIT_US;
+    settings.timeout_us = timeout_us;
+    settings.timeout_from = HK_FROM_CALL;
+    settings.lossless = HKI_LOSSLESS_OFF;
+    settings.eager_limit = 0;
+    settings.forced = (hki_forced){0};
+    uint32_t *list = hki_alloc(shape->ranks * sizeof *list);
+    for (uint32_t r = 0; list && r < shape->ranks; r++)
+        list[r] = (uint32_t)(comm->routes.peers[r] - comm->peer_block->peer);
+    const hki_members members = {.block = comm->peer_block,
+                                 .list = list,
+                                 .ranks = shape->ranks,
+                                 .rank = shape->rank,
+                                 .uid = hki_mix(shape->uid, key),
+                                 .isolated = true};
+    hk_comm *created = NULL;
+    if (list) hki_comm_create(&created, comm->engine, &settings, &members, (char[160]){0});
+    hki_free(list);
+    return created;
+}

@@ -4,6 +4,7 @@
 
 #include "base/escape.h"
 #include "comm/link_update.h"
+#include "task/watch.h"
 
 #ifndef LEAVE_US                /* mismatch_test sets both */
 #define LEAVE_US 500000u        /* for the other ranks to leave too; less if they often do not */
@@ -134,7 +135,8 @@ static bool drain(hk_comm *comm)
         deliver(comm);
         return false;
     }
-    const bool was_used = comm->tasks.seq || comm->tasks.p2p.next_id;
+    const bool was_used = (comm->tasks.seq || comm->tasks.p2p.next_id) &&
+                          !(comm->tasks.watch && comm->tasks.watch->is_uncompared);
     const bool together = !hki_has_failed(&comm->tasks) && was_used &&
                           comm->routes.shape.ranks > 1 && leave_together(comm);
     if (comm->tasks.health == HKI_COLLECTIVES_FAILED) {
@@ -194,11 +196,18 @@ static void remember_who_was_lost(const hki_routes *routes)
 hk_status hki_comm_destroy(hk_comm *comm)
 {
     hki_engine *e = comm->engine;
+    hki_watch *watch = comm->tasks.watch;
+    if (watch) watch->close(watch, false);
     hki_lock_take(&e->lock);
     announce_leave(comm);
     e->draining++;
     if (!drain(comm)) withdraw(comm);
     e->draining--;
+    if (watch) {
+        hki_lock_give(&e->lock);
+        watch->close(watch, true);
+        hki_lock_take(&e->lock);
+    }
     hki_link_update_end(comm);
     const bool isolated = comm->failure.isolated, recovered = comm->recovered;
     if (!isolated) remember_who_was_lost(&comm->routes);

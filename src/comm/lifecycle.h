@@ -16,6 +16,9 @@ hk_status hki_comm_create_id(hk_comm **, hki_rendezvous_address *, uint32_t rank
  * the call, and the new communicator is aborted with it until hki_comm_abort_with ends that. */
 hk_status hki_comm_create_like(hk_comm *parent, hk_comm **, hki_rendezvous_address *,
                                uint32_t ranks, uint32_t rank, const hk_config *);
+/* Creates an isolated and unrecorded communicator of the same ranks, or returns NULL. `key` is
+ * above 2^62, so that no split or group has its uid. */
+hk_comm *hki_comm_create_private(const hk_comm *, uint64_t key, uint64_t timeout_us);
 /* Aborts a communicator now, unless it finds another failure first. The lock is held. */
 void hki_comm_break(hk_comm *);
 /* Makes a communicator abort once that flag is set, which must outlive this use. NULL ends it. */

@@ -17,34 +17,6 @@ typedef enum probe_vote { VOTE_PROBE, VOTE_WAIT, VOTE_SKIP } probe_vote;
 
 /* ---- The thread */
 
-static hk_comm *create_probe(const hki_link_update *u)
-{
-    const hk_comm *comm = u->comm;
-    const hki_shape *shape = &comm->routes.shape;
-    hki_settings settings = comm->settings;
-    settings.unrecorded = true;
-    settings.stall_us = HKI_NO_LIMIT_US;
-    settings.timeout_us = u->timeout_us;
-    settings.timeout_from = HK_FROM_CALL;
-    settings.lossless = HKI_LOSSLESS_OFF;
-    settings.eager_limit = 0;
-    settings.forced = (hki_forced){0};
-    uint32_t *list = hki_alloc(shape->ranks * sizeof *list);
-    for (uint32_t r = 0; list && r < shape->ranks; r++)
-        list[r] = (uint32_t)(comm->routes.peers[r] - comm->peer_block->peer);
-    const hki_members members = {.block = comm->peer_block,
-                                 .list = list,
-                                 .ranks = shape->ranks,
-                                 .rank = shape->rank,
-                                 /* No split or group has this uid. */
-                                 .uid = hki_mix(shape->uid, UINT64_MAX - u->attempt),
-                                 .isolated = true};
-    hk_comm *probe = NULL;
-    if (list) hki_comm_create(&probe, comm->engine, &settings, &members, (char[160]){0});
-    hki_free(list);
-    return probe;
-}
-
 static bool has_all_rates(const hki_link_update *u)
 {
     for (uint32_t h = 0; h < u->probe->layout->hosts; h++)
@@ -129,7 +101,7 @@ static void *run(void *arg)
 {
     hki_link_update *u = arg;
     hki_lock *lock = &u->comm->engine->lock;
-    hk_comm *probe = create_probe(u);
+    hk_comm *probe = hki_comm_create_private(u->comm, UINT64_MAX - u->attempt, u->timeout_us);
     hki_lock_take(lock);
     u->probe = probe;
     if (probe) {

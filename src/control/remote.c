@@ -361,6 +361,17 @@ static bool connect_to(hki_board *b, uint32_t rank)
     return hki_tcp_process(&c->tcp, rank)->address != 0;
 }
 
+/* A peer drops the records until it has the communicator. */
+static void tell_calls(hki_board *b, uint32_t rank)
+{
+    hki_remote *c = hki_remote_of(b);
+    hki_remote_peer *k = &c->others[rank];
+    hki_link *l = k->left || k->lost_us ? NULL : hki_remote_dial(c, rank);
+    if (!l || l->state != HKI_UP) return;
+    const uint64_t told = hki_remote_send_calls(c, rank, l, k->told, false);
+    if (k->joined) k->told = told;
+}
+
 static uint32_t round_trip_us(hki_board *b, uint32_t rank)
 {
     const hki_link *l = hki_remote_link(hki_remote_of(b), rank);
@@ -396,6 +407,7 @@ static const hki_board_ops ops = {.entered = hki_remote_entered,
                                   .status = status,
                                   .overtaker = overtaker,
                                   .connect = connect_to,
+                                  .tell_calls = tell_calls,
                                   .reaches_all = hki_remote_reaches_all,
                                   .explain_unconnected = explain_unconnected};
 

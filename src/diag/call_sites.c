@@ -5,11 +5,14 @@
 
 const hk_flight_site *hki_site_of_number(const hk_flight_context *c, uint32_t comm, uint64_t number)
 {
+    const hk_flight_site *found = NULL; /* the site of an old call may have been added again */
     for (uint64_t age = 1; age <= hki_min(c->nsites, HK_FLIGHT_SITES); age++) {
         const hk_flight_site *site = &c->sites[(c->nsites - age) % HK_FLIGHT_SITES];
-        if (site->comm == comm && site->first_call <= number) return site;
+        if (site->comm == comm && site->first_call <= number &&
+            (!found || site->first_call > found->first_call))
+            found = site;
     }
-    return NULL;
+    return found;
 }
 
 bool hki_is_call(const hk_flight_call *call, uint32_t comm, uint8_t op, uint64_t seq)

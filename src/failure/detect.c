@@ -12,6 +12,7 @@
 #define WATCH_US 50000 /* between two looks at ranks on other hosts that nobody here waits for */
 #define WATCHED 64     /* such ranks at most: each takes a connection */
 #define BACKLOG_FROM 1024 /* unfinished tasks ahead of one that counts as backlog */
+#define WATCHED_LEAVE_US 1000000
 #define LONG_QUEUE 16     /* unfinished tasks above which the cost of a check is limited */
 
 static void compare_histories(hki_tasks *tasks)
@@ -23,6 +24,13 @@ static void compare_histories(hki_tasks *tasks)
     }
 }
 
+/* A watched call may be complete without its library saying so, and its peer may then leave. */
+static bool is_stuck(const hk_request *t, uint64_t now_us)
+{
+    return t->erred_us ||
+           (t->record.awaited_us && t->issued_us && now_us > t->issued_us + WATCHED_LEAVE_US);
+}
+
 /* Checks whether the rank for which a task waits is still there. false: the communicator broke. */
 static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, uint32_t rank,
                        uint64_t now_us)
@@ -31,6 +39,7 @@ static bool look_after(hki_failure *f, hki_tasks *tasks, const hk_request *t, ui
     if (hki_has_failed(tasks)) return true; /* see hki_failure_check_peers */
     const hk_status gone = hki_peer_gone(tasks->routes, rank, now_us);
     if (!gone || (gone == HK_PEER_LOST && !hki_failure_settled(f, now_us))) return true;
+    if (t && t->watched && !is_stuck(t, now_us)) return true;
     if (!hki_failure_accept(f, tasks, now_us)) hki_failure_break(f, tasks, gone, rank, t, now_us);
     return false;
 }
@@ -106,6 +115,9 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     if (rank < tasks->routes->shape.ranks && rank != tasks->routes->shape.rank)
         hki_failure_describe_delay(tasks, rank, now_us, &c);
     hki_late_text(&c, late, sizeof late);
+    if (t->watched && t->kind == HKI_TASK_COLLECTIVE &&
+        (rank >= tasks->routes->shape.ranks || (c.late.entered >= t->seq && !*late)))
+        snprintf(who, sizeof who, "its backend, or for a rank's stream");
     if (hki_payload_wait_reason(t)) {
         snprintf(who, sizeof who, "%s", hki_wait_reason_text(hki_payload_wait_reason(t)));
         *late = 0;
@@ -130,12 +142,15 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
 
 static bool is_active(const hk_request *t)
 {
+    if (t->watched) return t->watched == HKI_WATCHED_RUNNING || t == t->tasks->first;
     return t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->started ||
            hki_payload_wait_reason(t) || hki_permuted_is_waiting(t);
 }
 
 static bool may_stall(const hk_request *t)
 {
+    /* Gloo reports the end of some calls only to a thread that waits for them. */
+    if (t->watched == HKI_WATCHED_RUNNING) return !t->record.awaited_us;
     return t->tasks->timeout_from == HK_FROM_START && t->timeout_us == HKI_NO_LIMIT_US;
 }
 
@@ -160,6 +175,7 @@ static void publish_wait(const hk_request *t, uint32_t rank, uint64_t monotonic_
  * program went on. */
 static bool holds_up_rank(const hk_request *t)
 {
+    if (t->watched > HKI_WATCHED_RUNNING) return false;
     if (t->kind != HKI_TASK_RECV) return true;
     if (t->record.awaited_us || t->event || t->group) return !hki_task_record_is_side(t);
     const hki_flight_record *record = t->tasks->engine->recorder.record;

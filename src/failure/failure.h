@@ -38,7 +38,7 @@ typedef struct hki_failure {
 static inline uint32_t hki_failure_waited_for(const hk_request *t)
 {
     if (hki_payload_is_pending(t)) return UINT32_MAX;
-    if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) return t->peer;
+    if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV || t->watched) return t->peer;
     if (hki_permuted_is_waiting(t)) return t->permuted->peer;
     return t->started ? t->run.waiting_for : UINT32_MAX;
 }
@@ -156,6 +156,8 @@ bool hki_mismatch_with(hki_tasks *, uint32_t rank);
  * larger group is the reporter's, the other one the culprit's; but who leaves is the culprit.
  * their_seq is 0 if no difference is known. true: all is known, so every rank finds the same. */
 bool hki_mismatch_find(hki_tasks *, hki_failure_detail *, uint32_t *culprit);
+/* The same if that call is known to be `seq`. Returns whether all ranks' calls are known. */
+bool hki_mismatch_describe(hki_tasks *, uint64_t seq, hki_failure_detail *, uint32_t *culprit);
 /* Is that rank known to have made the same calls as this one up to `seq`? */
 bool hki_mismatch_agrees(hki_tasks *, uint32_t rank, uint64_t seq);
 
@@ -190,6 +192,10 @@ void hki_failure_inherit(hki_failure *, hki_tasks *, const hki_failure *its,
 bool hki_failure_check_transport(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Breaks it for what another rank has reported, if any has. */
 bool hki_failure_accept(hki_failure *, hki_tasks *, uint64_t now_us);
+/* Logs and records its report, with `suffix` after the text. */
+void hki_failure_announce(hki_failure *, hki_tasks *, const char *suffix);
+/* Returns whether a report is of a mismatch. A watched communicator leaves it unannounced. */
+bool hki_failure_ends_watched_job(const hki_failure_report *);
 /* Ends the isolation of a communicator with which the program continues after a failure. */
 void hki_failure_resume(hki_failure *, hki_tasks *);
 

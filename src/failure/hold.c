@@ -62,7 +62,7 @@ static hold hold_of(const hk_request *t)
 static hold find_hold(const hki_tasks *tasks)
 {
     hold found = {0};
-    const hk_request *t = tasks->is_unobserved ? NULL : tasks->first;
+    const hk_request *t = tasks->is_unobserved || tasks->watch ? NULL : tasks->first;
     for (uint32_t n = 0; t && !found.reason && n < SCANNED_TASKS; n++, t = t->next)
         found = hold_of(t);
     return found;

@@ -6,12 +6,28 @@
  * differs. */
 #include "failure/failure.h"
 
+#include "task/watch.h"
+
 #include <string.h>
 
 bool hki_rank_entered(hki_tasks *tasks, uint32_t rank, uint64_t seq, hki_call_record *r)
 {
     hki_board *b = hki_routes_board(tasks->routes, rank);
-    return b->ops->entered(b, rank, seq, r);
+    const hki_watch *w = tasks->watch;
+    if (!w) return b->ops->entered(b, rank, seq, r);
+    const hki_watched_call *own = rank == tasks->routes->shape.rank ? hki_watched_call_at(w, seq)
+                                                                    : NULL;
+    if (w->gathered) {
+        *r = w->gathered[rank];
+    } else if (own) {
+        *r = (hki_call_record){.seq = seq, .fingerprint = own->fingerprint};
+        memcpy(r->body, &own->signature, sizeof own->signature);
+    } else if (!b->ops->entered(b, rank, seq, r)) {
+        return false;
+    }
+    hki_signature call;
+    memcpy(&call, r->body, sizeof call);
+    return r->seq == seq && call.algorithm != HK_FLIGHT_UNCOMPARED;
 }
 
 /* What is known of the call `seq` of a rank. */
@@ -34,7 +50,8 @@ static view view_of(hki_tasks *tasks, uint32_t rank, uint64_t seq)
 {
     hki_call_record r;
     view v = {.call.op = HKI_UNKNOWN_OP};
-    const hk_request *own = rank == tasks->routes->shape.rank ? unfinished(tasks, seq) : NULL;
+    const bool is_own = rank == tasks->routes->shape.rank && !tasks->watch;
+    const hk_request *own = is_own ? unfinished(tasks, seq) : NULL;
     if (own) return (view){true, own->fingerprint, *own->signature};
     if (!seq || hki_rank_entered(tasks, rank, seq, &r)) {
         v.known = true;
@@ -55,9 +72,13 @@ static view view_of(hki_tasks *tasks, uint32_t rank, uint64_t seq)
 /* The last call that both have entered, as far as this rank knows. */
 static uint64_t last_of_both(hki_tasks *tasks, uint32_t rank)
 {
-    uint64_t entered, finished;
+    uint64_t entered = 0, finished;
     const bool known = rank != tasks->routes->shape.rank &&
                        hki_peer_calls(tasks->routes, rank, &entered, &finished);
+    if (tasks->watch) { /* its newest calls may yet be refused, and peers send theirs unasked */
+        const uint64_t own = atomic_load(&tasks->routes->bulletin->entered);
+        return entered ? hki_min(own, entered) : own;
+    }
     return known && entered ? hki_min(tasks->seq, entered) : tasks->seq;
 }
 
@@ -84,7 +105,7 @@ static uint64_t first_difference(hki_tasks *tasks, uint32_t rank, bool *exact)
     const uint64_t last = last_of_both(tasks, rank);
     for (uint64_t seq = last;; seq--) {
         const view mine = view_of(tasks, tasks->routes->shape.rank, seq);
-        if (!mine.known) return found;
+        if (!mine.known || (tasks->watch && last - seq > HKI_RECORDS)) return found;
         const view theirs = view_of(tasks, rank, seq);
         if (theirs.known && theirs.history == mine.history) {
             *exact = seq == (found ? found - 1 : last);
@@ -181,7 +202,13 @@ bool hki_mismatch_find(hki_tasks *tasks, hki_failure_detail *c, uint32_t *culpri
         seq = at;
         complete = exact;
     }
-    if (!seq) return complete;
+    return (!seq || hki_mismatch_describe(tasks, seq, c, culprit)) && complete;
+}
+
+bool hki_mismatch_describe(hki_tasks *tasks, uint64_t seq, hki_failure_detail *c, uint32_t *culprit)
+{
+    const hki_shape *shape = &tasks->routes->shape;
+    bool complete = true;
     group found[GROUPS] = {{.history = most_common(tasks, seq)}};
     uint32_t n = 1, others = 0;
     for (uint32_t r = 0; r < shape->ranks; r++) {

@@ -7,6 +7,7 @@
 #include "diag/log.h"
 #include "diag/path_verdict.h"
 #include "os/os.h"
+#include "task/watch.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -95,14 +96,16 @@ static void explain_scope(const hki_tasks *tasks, bool by_heartbeat)
 }
 
 /* Words the failure, and tells the log, the launcher and the flight recorder. */
-static void announce(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
+void hki_failure_announce(hki_failure *f, hki_tasks *tasks, const char *suffix)
 {
+    const hki_failure_report *n = &f->report;
     char text[HKI_TEXT];
     hki_failure_text(n, tasks->routes, text);
     append_wait_reason(tasks, n, text);
     if (n->status == HK_TIMEOUT && hki_failure_reporter(n) != tasks->routes->shape.rank)
         hki_hold_append(tasks, text, sizeof text);
     hki_append_group(tasks->routes, text);
+    hki_append(&(hki_writer){text, sizeof text, strlen(text)}, "%s", suffix);
     if (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)) ||
         (f->silence_us && hki_failure_presence(n) == HKI_REFUSES))
         append_failed_dial(tasks, text);
@@ -137,7 +140,7 @@ void hki_failure_resume(hki_failure *f, hki_tasks *tasks)
     f->isolated = false;
     if (launcher) atomic_store(&launcher->suffers, 0u);
     atomic_store(&hki_segment_head_of(tasks->engine->segment->base)->failed, 0u);
-    if (hki_has_failed(tasks)) announce(f, tasks, &f->report);
+    if (hki_has_failed(tasks)) hki_failure_announce(f, tasks, "");
 }
 
 uint32_t hki_failure_ended_rank(const hki_failure_report *n)
@@ -169,6 +172,13 @@ static bool spares_p2p(const hki_failure *f, const hki_tasks *tasks, const hki_f
            hki_tasks_can_fail(tasks, HKI_ALL_COLLECTIVES);
 }
 
+bool hki_failure_ends_watched_job(const hki_failure_report *n)
+{
+    char reason[HKI_REASON];
+    return n->status == HK_MISMATCH || (hki_failure_reason(n, reason) &&
+                                        strstr(reason, "ended with " HKI_WATCH_REASON) == reason);
+}
+
 static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report *n)
 {
     HKI_DEBUG_ASSERT(hki_lock_held(&tasks->engine->lock));
@@ -179,7 +189,8 @@ static void break_for(hki_failure *f, hki_tasks *tasks, const hki_failure_report
     tasks->fault = (hki_fault){0}; /* one that waited for the calls of others */
     atomic_store(&tasks->routes->bulletin->keeps_p2p, keeps_p2p);
     if (is_cause) f->report = *n;
-    if (is_cause && !f->isolated) announce(f, tasks, n);
+    if (is_cause && !f->isolated && !(tasks->watch && hki_failure_ends_watched_job(n)))
+        hki_failure_announce(f, tasks, "");
     if (f->has_left)
         hki_routes_leave(tasks->routes);
     else

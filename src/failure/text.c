@@ -64,14 +64,15 @@ void hki_call_text(const hki_signature *d, uint64_t seq, const hk_flight_site *s
     if (site && *site->function) op = site->function;
     if (seq) snprintf(number, sizeof number, " #%llu", (unsigned long long)seq);
     reduction_text(d, redop, sizeof redop);
+    const int peer = d->root > 0 ? d->root & ~HK_FLIGHT_OTHER_HOST : d->root;
     if (d->op == HKI_SEND)
-        snprintf(root, sizeof root, " to rank %d", d->root);
+        snprintf(root, sizeof root, " to rank %d", peer);
     else if (d->op == HKI_RECV && d->root < 0)
         snprintf(root, sizeof root, " from any rank");
     else if (d->op == HKI_RECV)
-        snprintf(root, sizeof root, " from rank %d", d->root);
+        snprintf(root, sizeof root, " from rank %d", peer);
     else if (hki_op_is_collective(d->op) && hki_op_rooted((hki_op)d->op))
-        snprintf(root, sizeof root, " root %d", d->root);
+        snprintf(root, sizeof root, " root %d", peer);
     if (d->tag) snprintf(tag, sizeof tag, " tag %d", d->tag);
     if (HK_FLIGHT_IS_HANDSHAKE(d->tag)) snprintf(tag, sizeof tag, " (handshake)");
     const uint8_t codec = d->wire & ~HKI_ON_GPU;
@@ -435,8 +436,12 @@ static void timeout_text(const hki_failure_detail *c, uint32_t culprit, const ch
         hki_append(out, "for %s%s. %s", c->mine.root == HK_ANY_SOURCE && is_own ? "a message" : who,
                    late,
                    c->mine.op == HKI_RECV ? "A receive needs a send with its tag"
-                                          : "A send waits for a receive with its tag, unless it is "
-                                            "within HOCKET_EAGER_LIMIT and the receiver has room");
+                   : HK_FLIGHT_IS_WATCHED(&c->mine)
+                       ? "A send needs a receive with its tag"
+                       : "A send waits for a receive with its tag, unless it is "
+                         "within HOCKET_EAGER_LIMIT and the receiver has room");
+    else if (HK_FLIGHT_IS_WATCHED(&c->mine))
+        hki_append(out, "for %s%s", *late ? who : "its backend", late);
     else if (*hold && is_own && !c->steps)
         hki_append(out, "to start");
     else

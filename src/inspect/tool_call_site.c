@@ -1,5 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Records the lines and names of a program's calls, and finds them again. */
+#include "inspect/tool_call_site.h"
+
 #include "base/wire.h"
 #include "comm/comm.h"
 #include "diag/call_sites.h"
@@ -16,30 +18,42 @@
 
 static bool is_usable(const hk_comm *comm) { return !hki_comm_usable(comm) && !hki_in_callback(); }
 
-HK_API void hk_tool_python_call_site(hk_comm *comm, const hk_python_site *from, const char *data)
+void hki_record_site_from(hk_comm *comm, uint64_t number, const hk_python_site *from,
+                          const char *data)
 {
-    if (!is_usable(comm)) return;
+    hki_recorder *r = &comm->engine->recorder;
+    hk_flight_context *c = &r->record->context;
+    hk_flight_site *site = &c->sites[c->nsites % HK_FLIGHT_SITES];
+    site->first_call = number;
+    site->comm = (uint32_t)(comm->routes.shape.uid >> 32);
+    memcpy(site->function, from->function, sizeof site->function - 1);
+    strncpy(site->data, data, sizeof site->data - 1);
+    memcpy(site->line, from->line, sizeof site->line - 1);
+    memcpy(site->group, comm->routes.group_name, sizeof site->group);
+    hki_history_add_stack(r, &from->stack);
+    c->nsites++;
+}
+
+void hki_record_call_site(hk_comm *comm, const hk_python_site *from, const char *data)
+{
     const char *function = from->function, *line = from->line;
     const hk_flight_stack *stack = &from->stack;
     hki_recorder *r = &comm->engine->recorder;
     hk_flight_context *c = &r->record->context;
     const uint32_t id = (uint32_t)(comm->routes.shape.uid >> 32);
-    hki_lock_take(&comm->engine->lock);
     const size_t last = (c->nsites - 1) % HK_FLIGHT_SITES;
-    hk_flight_site *site = &c->sites[last];
+    const hk_flight_site *site = &c->sites[last];
     if (site->comm != id || r->record->history.site_stacks[last] != stack->key ||
         !HAS_TEXT(site->data, data) ||
-        (!stack->key && !(HAS_TEXT(site->function, function) && HAS_TEXT(site->line, line)))) {
-        site = &c->sites[c->nsites % HK_FLIGHT_SITES];
-        site->first_call = r->record->header.now.calls;
-        site->comm = id;
-        memcpy(site->function, function, sizeof site->function - 1);
-        strncpy(site->data, data, sizeof site->data - 1);
-        memcpy(site->line, line, sizeof site->line - 1);
-        memcpy(site->group, comm->routes.group_name, sizeof site->group);
-        hki_history_add_stack(r, stack);
-        c->nsites++;
-    }
+        (!stack->key && !(HAS_TEXT(site->function, function) && HAS_TEXT(site->line, line))))
+        hki_record_site_from(comm, r->record->header.now.calls, from, data);
+}
+
+void hki_record_caller(hk_comm *comm, const hk_python_site *from)
+{
+    const char *function = from->function, *line = from->line;
+    hki_recorder *r = &comm->engine->recorder;
+    const hk_flight_context *c = &r->record->context;
     if (!*line && !*function)
         hki_callers_add_helper();
     else if (c->threads.worker && strstr(function, "_group")) /* any thread may create one */
@@ -47,6 +61,14 @@ HK_API void hk_tool_python_call_site(hk_comm *comm, const hk_python_site *from, 
     else if (hki_callers_enter(r))
         hki_callers_add_call(r, comm->tasks.record.entry,
                              c->threads.worker ? hki_python_thread_id() : 0);
+}
+
+HK_API void hk_tool_python_call_site(hk_comm *comm, const hk_python_site *from, const char *data)
+{
+    if (!is_usable(comm)) return;
+    hki_lock_take(&comm->engine->lock);
+    hki_record_call_site(comm, from, data);
+    hki_record_caller(comm, from);
     hki_lock_give(&comm->engine->lock);
 }
 

@@ -87,6 +87,8 @@ typedef struct hki_board_ops {
     uint64_t (*overtaker)(hki_board *, uint32_t rank);
     /* Dials rank if necessary, and returns whether a connection to it has ever been up. */
     bool (*connect)(hki_board *, uint32_t rank);
+    /* Dials rank if necessary, and sends it this rank's last calls if the link is up. */
+    void (*tell_calls)(hki_board *, uint32_t rank);
     /* Dials all ranks. Returns whether `leave` would reach each that is not gone or silent. */
     bool (*reaches_all)(hki_board *);
     /* Returns the shortest round trip of that connection, or 0 if it is unknown. */

@@ -219,6 +219,9 @@ static const hki_setting table[] = {
      .default_value = "off", .off = "off", .must_agree = true,
      .help = "Lossy compression of the gradients of DDP, FSDP2 and HSDP between hosts. auto is "
              "fp8 on slow links. lowrank is PowerSGD for DDP, and fp8 for the others."},
+    {"HOCKET_WATCH", HKI_SETTING_SWITCH, .default_value = "off",
+     .help = "Records and compares the calls of PyTorch's other backends, such as NCCL, for "
+             "`hocket why`, `top` and `report`. Calls that differ between ranks end the job."},
     {"HOCKET_JAX", CHOICE("off", "on", "force"), .default_value = "off", .on = "on", .off = "off",
      .must_agree = true,
      .help = "JAX's collectives between CPU devices use hocket. force skips the self-test "

@@ -1,6 +1,8 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "plan/signature.h"
 
+#include <hocket/unstable/flight_record.h>
+
 #include <string.h>
 
 uint64_t hki_reduction_mark(const hki_reduction *r, bool ranks_are_threads)
@@ -43,7 +45,18 @@ uint64_t hki_signature_seed(uint64_t uid, const hki_signature *d)
     return hki_hash_bytes(uid, &uncounted, sizeof uncounted);
 }
 
+/* Other libraries move bytes unless they reduce. In all_to_all, only pairs must agree on a size. */
+static uint64_t watched_fingerprint(uint64_t uid, const hki_signature *d)
+{
+    const bool is_pairwise = d->op == HKI_ALL_TO_ALL || d->op == HKI_ALL_TO_ALL_V;
+    const uint64_t bytes = is_pairwise ? 0 : d->count * hk_dtype_size((hk_dtype)d->dtype);
+    const uint64_t types = bytes && d->redop != HKI_NO_REDUCTION ? d->dtype << 8 | d->redop : 0;
+    const uint64_t op = is_pairwise ? HKI_ALL_TO_ALL : d->op;
+    return hki_mix(hki_mix(uid, (uint64_t)(uint32_t)d->root << 32 | types << 8 | op), bytes);
+}
+
 uint64_t hki_signature_fingerprint(uint64_t uid, const hki_signature *d)
 {
+    if (HKI_UNLIKELY(d->algorithm == HK_FLIGHT_WATCHED)) return watched_fingerprint(uid, d);
     return hki_mix(hki_signature_seed(uid, d), d->count);
 }

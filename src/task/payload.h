@@ -62,6 +62,7 @@ typedef enum hki_wait_reason { HKI_NO_LOCAL_WAIT, HKI_STREAM_WAIT, HKI_COPY_WAIT
 
 static inline hki_wait_reason hki_payload_wait_reason(const hk_request *t)
 {
+    if (t->watched == HKI_WATCHED_BEHIND) return HKI_STREAM_WAIT;
     if (!hki_payload_is_pending(t) || !t->staged->queried) return HKI_NO_LOCAL_WAIT;
     return t->staged->ready ? HKI_COPY_WAIT : HKI_STREAM_WAIT;
 }

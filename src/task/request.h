@@ -27,6 +27,10 @@ typedef enum __attribute__((packed)) hki_transit {
     HKI_IN_TRANSIT /* it only keeps its place behind first rounds, and then runs whole */
 } hki_transit;
 
+/* A call of another library (task/watch.h). Whether its stream has reached a queued one is not
+ * known. It has no `run`, and uses the fields of a send. */
+enum { HKI_NOT_WATCHED, HKI_WATCHED_RUNNING, HKI_WATCHED_QUEUED, HKI_WATCHED_BEHIND };
+
 struct hk_request {
     struct hk_request *next,
         *prev;                  /* unfinished tasks of the communicator in issue order; free list */
@@ -44,7 +48,9 @@ struct hk_request {
     bool owns_input : 1;     /* `in` is a copy: see input_copy.h */
     bool holds_back : 1;     /* see hk_tool_request_holds_back */
     bool is_scattered : 1;   /* see hki_task_range */
-    uint16_t origin;         /* see base/origin.h */
+    uint8_t watched : 2;
+    bool is_awaited : 1, is_blocking : 1; /* if watched: a future or stream waits; a thread does */
+    uint16_t origin;                      /* see base/origin.h */
     hk_status status;
     const hki_signature *signature;
     hki_after_list after;
@@ -78,6 +84,7 @@ struct hk_request {
             hki_p2p_state p2p;
             uint32_t peer, id;
             int32_t tag;
+            uint64_t erred_us; /* when a watched call failed; 0: it has not */
         };
     };
     hki_tree_node in_node, out_node; /* see hki_dependencies */
@@ -118,6 +125,7 @@ static inline const hki_program *hki_task_program(const hk_request *t)
 /* Returns a collective's number of steps, for reports. */
 static inline uint32_t hki_task_steps(const hk_request *t)
 {
+    if (t->watched) return 1;
     const hki_round *tree = t->entry->tree;
     const bool took_tree = tree && t->started && t->run.program == &tree->program;
     const hki_program *g = took_tree ? &tree->program : &t->entry->program;

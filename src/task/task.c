@@ -248,7 +248,7 @@ static __attribute__((cold, noinline)) void tell_that_it_went_on(const hk_reques
 static __attribute__((cold)) void shield_output(const hk_request *t)
 {
     hki_segment *segment = t->tasks->engine->segment;
-    if (!segment || !segment->has_late_writer) return;
+    if (!segment || !segment->has_late_writer || t->watched) return;
     if (t->staged && !t->staged->host_access)
         t->tasks->staging->abandoned = true;
     else if (t->kind != HKI_TASK_GROUP)
@@ -285,18 +285,18 @@ void hki_task_finish(hk_request *t, hk_status status)
     else
         tasks->last = t->prev;
     tasks->unfinished--;
-    tasks->engine->unfinished--;
+    tasks->engine->unfinished -= !t->watched;
     tasks->engine->has_finished = true;
     if (t->after.each) hki_after_forget(&t->after);
     if (tasks->engine->sleepers) hki_engine_wake(tasks->engine);
     if (t->kind == HKI_TASK_COLLECTIVE) {
-        if (HKI_UNLIKELY(t->entry->site_gain > 0) && !status)
+        if (HKI_UNLIKELY(t->entry && t->entry->site_gain > 0) && !status)
             hki_site_hint_count(&tasks->site_hint, t);
-        hki_cache_unpin(t->entry);
+        if (HKI_LIKELY(t->entry != NULL)) hki_cache_unpin(t->entry);
         show_finished(tasks, hki_tasks_finished(tasks));
     }
     if (t->kind == HKI_TASK_SEND || t->kind == HKI_TASK_RECV) tasks->p2p.open--;
-    if (t->kind != HKI_TASK_GROUP && !status) count(tasks, t);
+    if (t->kind != HKI_TASK_GROUP && !status && !t->watched) count(tasks, t);
     if (t->group && status && !t->group->status) t->group->status = status;
     if (HKI_UNLIKELY(t->staged != NULL)) hki_staging_detach(t);
     if (t->done)

@@ -100,6 +100,7 @@ struct hki_tasks {
     hki_comm_record record;
     size_t device_pool_bytes;
     struct hki_staging *staging; /* NULL until a call has GPU buffers */
+    struct hki_watch *watch;     /* NULL unless it records another library's calls */
     hki_parallel parallel;
     hki_overtaking overtaking;
     uint64_t paused_seq;  /* collectives from this one on do not start; 0: none */

@@ -53,8 +53,8 @@ void hki_task_stats_finished(hki_tasks *tasks, const hki_op_record *op, size_t b
                        .root = op->root,
                        .status = status};
     bool timed = false;
-    if (hki_op_is_collective(op->op)) {
-        const hk_request *t = (const void *)((const uint8_t *)op - offsetof(hk_request, record));
+    const hk_request *t = (const void *)((const uint8_t *)op - offsetof(hk_request, record));
+    if (hki_op_is_collective(op->op) && !tasks->watch) {
         const hki_codec *codec = t->entry->plan.call.codec;
         timed = !status && last_entry(t, &last);
         snprintf(e.name, sizeof e.name, "%s%s%s", t->entry->plan.algorithm, codec ? " as " : "",

@@ -85,6 +85,7 @@ class Fault:
     ending: str
     launcher: str  # whose timing the driver imitates
     backend: str
+    watch: str = ""  # on: the real Gloo under HOCKET_WATCH. off: hocket in its place
     groups: str = "derived"  # see LAYOUTS
     listener: str = ""  # the call in which a thread of each rank but 0 waits for commands
     victim: int = 0
@@ -150,10 +151,11 @@ def _changed(rng: Random, loop: Loop, call: Line, variant: str) -> Line:
     return call._replace(tag=call.tag + 1)
 
 
-def _gloo_allows(call: Line, changed: Line) -> bool:
+def _gloo_allows(call: Line, changed: Line, is_real: bool) -> bool:
     """Gloo compares only bytes, and a message may be shorter than its receive."""
     before, after = (line.size * script.DTYPE_BYTES[line.dtype] for line in (call, changed))
-    if call.name == changed.name == "all_to_all":
+    only_moves = ("all_to_all", "all_gather", "broadcast") if is_real else ("all_to_all",)
+    if call.name == changed.name and call.name in only_moves and call.peer == changed.peer:
         return before == after
     if call.name not in script.POINT_TO_POINT or call.tag != changed.tag:
         return False
@@ -195,7 +197,7 @@ def _inject(rng: Random, fault: Fault, loop: Loop, lines: list[Line], at: int) -
         return _swap(fault, loop, lines, at)
     if fault.cause == "different_call":
         lines[at] = _changed(rng, loop, call, variant)
-        if fault.backend == "gloo" and _gloo_allows(call, lines[at]):
+        if fault.backend == "gloo" and _gloo_allows(call, lines[at], bool(fault.watch)):
             return False
         fault.accepted[fault.cause] = _disagreeing(loop, fault.victim, call)
     elif variant == "leave":
@@ -282,7 +284,7 @@ def _choose_observer(rng: Random, fault: Fault) -> None:
         fault.accepted = {fault.cause: fault.victims}
 
 
-def draw(seed: int, number: int) -> Fault:
+def draw(seed: int, number: int, watch: str = "") -> Fault:
     """Returns a fault that depends only on the arguments. The causes take turns."""
     rng = Random(f"{seed}:{number}")
     cause = list(VARIANTS)[number % len(VARIANTS)]
@@ -304,6 +306,11 @@ def draw(seed: int, number: int) -> Fault:
         launcher=rng.choice(list(GRACE_S)),
         backend=rng.choice(["hocket", "gloo"]),
     )
+    if watch:
+        fault.watch, fault.backend = watch, "gloo"
+        fault.program = "torch" if fault.program == "c" else fault.program
+        # Gloo's teardown does not wait for a send.
+        fault.variant = fault.variant.replace("in_teardown", "sleep")
     if fault.program == "c":
         fault.backend, fault.launcher = "hocket", fault.launcher.replace("mp.spawn", "torchrun")
     if fault.variant in ("before_init", "in_teardown") and ending == "failure":
@@ -316,6 +323,6 @@ def draw(seed: int, number: int) -> Fault:
         fault.accepted[cause] = {0, 1}
     _choose_observer(rng, fault)
     if fault.program != "c" and fault.variant != "before_init":
-        fault.groups = rng.choice(LAYOUTS)
+        fault.groups = "derived" if watch else rng.choice(LAYOUTS)
         fault.listener = rng.choice(LISTENERS)
     return fault

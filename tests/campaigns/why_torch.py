@@ -27,6 +27,7 @@ from why_script import Line
 
 from hocket import _uncaught
 from hocket.torch import create_group, original, replace
+from hocket.torch.diagnosis._watch import watch_by_variable
 from hocket.torch.extension import _build
 
 DTYPES = [torch.float32, torch.int32, torch.float64, torch.int64]
@@ -182,7 +183,10 @@ def main(fault: Fault, position: Path, store: str) -> NoReturn:
     code = 0
     try:
         rank, size = int(os.environ["RANK"]), int(os.environ["WORLD_SIZE"])
-        if fault.backend == "gloo":
+        if fault.watch == "on":
+            os.environ["HOCKET_WATCH"] = "1"
+            watch_by_variable()
+        elif fault.backend == "gloo":
             replace("gloo")
         is_foreign = fault.groups != "derived"
         with original() if is_foreign else contextlib.nullcontext():

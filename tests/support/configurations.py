@@ -203,6 +203,7 @@ EXCUSED = {
         HOCKET_IB_PCI_RELAXED_ORDERING HOCKET_IB_RETRY_CNT HOCKET_IB_SL HOCKET_IB_TC
         HOCKET_IB_PKEY""",
     "it needs GPU buffers; see tests/gpu": "HOCKET_DEVICE_POOL hk_options.stream",
+    "it records the calls of other backends; see test_torch_watch.py": "HOCKET_WATCH",
     "it needs JAX; see tests/jax": "HOCKET_JAX",
     "it selects among kernels with equal results; see kern_test": "HOCKET_ISA",
     "it selects algorithms, as HOCKET_ALGO does": "HOCKET_TUNE",

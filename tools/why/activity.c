@@ -18,6 +18,7 @@ bool flight_same_call(const hk_flight_signature *a, const hk_flight_signature *b
         anywhere.dtype = b->dtype;
         anywhere.tag = b->tag;
     }
+    if (HK_FLIGHT_IS_WATCHED(a)) anywhere.reduction = b->reduction; /* an ordinal */
     return memcmp(&anywhere, b, sizeof *b) == 0;
 }
 
@@ -59,6 +60,12 @@ flight_rates flight_rank_rates(const flight_rank *r)
     const uint64_t open_ns = h->waiting ? now_ns - to->at_ns : 0;
     const double blocked = (double)(to->blocked_ns - from->blocked_ns + open_ns) / 1e9 / seconds;
     if (r->state != HK_FLIGHT_STOPPED) rates.computing = blocked < 1 ? 1 - blocked : 0;
+    for (const hk_flight_call *call = r->record->calls; call < r->record->calls + r->record->ncalls;
+         call++) {
+        if (!HK_FLIGHT_IS_WATCHED(&call->signature)) continue;
+        if (!to->sent_bytes) rates.sent_bytes_per_s = -1; /* the backend's traffic is not seen */
+        if (call->signature.codec & HK_FLIGHT_ON_GPU) rates.computing = rates.latency_s = -1;
+    }
     return rates;
 }
 
@@ -154,6 +161,12 @@ bool flight_rank_waits_for_gpu(const flight_rank *r)
         if (r->record->comms[k].waits_for_gpu && flight_waited_ns(r, &r->record->comms[k]))
             return true;
     return false;
+}
+
+bool flight_is_behind(const flight_rank *r, const hk_flight_comm *comm)
+{
+    return comm->waits_for_gpu && HK_FLIGHT_IS_WATCHED(&comm->call.signature) &&
+           flight_waited_ns(r, comm);
 }
 
 bool flight_is_wait_of(const hk_flight_comm *wait, uint32_t thread)

@@ -4,7 +4,8 @@
  * `compute` is the share of time not blocked in hocket. Under DDP, it is the time without an
  * operation in flight, plus the main thread's CPU time during operations. During a hang, `cpu`
  * is the mean since shortly before the last call. Small calls less than 50 us apart are
- * sampled. */
+ * sampled. A rank whose watched calls are ordered on streams has no such share: its CPU runs
+ * ahead of them, and waits elsewhere. */
 #ifndef HOCKET_FLIGHT_ACTIVITY_H
 #define HOCKET_FLIGHT_ACTIVITY_H
 
@@ -29,6 +30,8 @@ uint64_t flight_waited_ns(const flight_rank *, const hk_flight_comm *);
 bool flight_is_awaited(const flight_rank *, const hk_flight_comm *);
 /* Returns whether the rank is held up by its CUDA stream, or by a copy to or from its GPU. */
 bool flight_rank_waits_for_gpu(const flight_rank *);
+/* Returns whether that is a watched call which its stream has not reached. */
+bool flight_is_behind(const flight_rank *, const hk_flight_comm *);
 /* Returns whether a wait is that of a thread, or of the worker for 0. */
 bool flight_is_wait_of(const hk_flight_comm *, uint32_t thread);
 /* Returns whether a rank of the job is known to be a member of the group that a wait creates. */

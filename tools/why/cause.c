@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Weighs the evidence: failures that ranks have recorded, their waits, and their states. */
-#include "why/cause.h"
+#include "why/cause_watch.h"
 
 #include <signal.h>
 #include <stdlib.h>
@@ -207,6 +207,7 @@ void cause_find(cause *c, flight_job *job)
                     c->number ? flight_job_find(job, job->header->token) : NULL);
         return cause_describe(c);
     }
+    cause_add_watched_mismatch(job);
     cause_add_missing_ranks(job);
     cause_add_ended_ranks(job);
     apply_views(job);
@@ -219,6 +220,7 @@ void cause_find(cause *c, flight_job *job)
     prefer_history(c);
     if (c->rewound && c->finding != FOUND_LATE) prefer_exception(c);
     if (c->finding == FOUND_LATE || c->finding == FOUND_TIMEOUT) require_evidence(c);
+    cause_from_backend(c);
     cause_from_network(c);
     cause_from_holds(c);
     c->was_killed = was_killed && job->header->now.calls;

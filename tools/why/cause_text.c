@@ -39,6 +39,17 @@ static const struct {
     [FOUND_SLOW_CALL] =
         {CAUSE_NONE,
          "No rank is missing from a call, but rank $rank0 has been in $call0 for $time.", if_slow},
+    [FOUND_BACKEND] =
+        {CAUSE_OTHER,
+         "All its ranks have made $call0, but the backend <has|had> not finished it after $time.",
+         "Check the network between the hosts, and their GPUs. For NCCL, run the job with "
+         "NCCL_DEBUG=INFO."},
+    [FOUND_STREAM] = {CAUSE_LATE,
+                      "$who $is late: [its stream has|their streams have] not reached "
+                      "$call0 for $time.",
+                      NULL},
+    [FOUND_REMOTE_DIFFERENCE] = {CAUSE_DIFFERENT_CALL, "The job ended with $text.",
+                                 "Their output has the calls, and so has `hocket why` on $host."},
     [FOUND_STARTING] =
         {CAUSE_NONE, "Rank $rank0 <has been|was> in $text for $time.",
          "Another rank may not have got there, or a firewall may block a port. Run `hocket why` on "
@@ -359,6 +370,11 @@ static const char *advice_of(const cause *c, const flight_rank *r)
     if (c->kind == CAUSE_STOPPED && runs)
         return "A signal or a debugger has stopped it: `kill -CONT $pid` on $host resumes it.";
     if (c->kind != CAUSE_LATE) return "";
+    for (uint32_t k = 0; r->record && k < r->record->ncomms; k++)
+        if (flight_is_behind(r, &r->record->comms[k]))
+            return "It <has |>made the call, but its stream <has|had> not reached it: look for a "
+                   "slow "
+                   "or hanging kernel.";
     if (flight_rank_waits_for_gpu(r))
         return "Its call waits for its GPU: look for a slow or hanging kernel.";
     const rank_place place = lines_place(c->job, r);

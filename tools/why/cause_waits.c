@@ -10,7 +10,7 @@
  * A listener is a thread beside the worker, in a receive or a broadcast. A barrier or an
  * all_gather counts too, unless other ranks call it from such threads. If no rank is blocked,
  * the report mentions that wait. */
-#include "why/cause.h"
+#include "why/cause_watch.h"
 
 #include <stdlib.h>
 
@@ -56,8 +56,12 @@ static bool are_opposite(const hk_flight_signature *a, const hk_flight_signature
 static bool matches(const hk_flight_call *call, const hk_flight_comm *wait)
 {
     const hk_flight_signature *mine = &wait->call.signature, *theirs = &call->signature;
-    return call->status == HK_FLIGHT_PENDING && call->comm == flight_comm_id(wait) &&
-           are_opposite(mine, theirs) && theirs->tag == mine->tag &&
+    /* Another library may be slow to tell that a call has ended. */
+    const bool is_open = HK_FLIGHT_ORDINAL(mine) && HK_FLIGHT_ORDINAL(theirs)
+                             ? HK_FLIGHT_ORDINAL(theirs) >= HK_FLIGHT_ORDINAL(mine)
+                             : call->status == HK_FLIGHT_PENDING;
+    return is_open && call->comm == flight_comm_id(wait) && are_opposite(mine, theirs) &&
+           theirs->tag == mine->tag &&
            (theirs->peer < 0 || (uint32_t)theirs->peer == wait->status.rank);
 }
 
@@ -109,6 +113,9 @@ static wait_edge edge_to(const flight_job *job, const flight_rank *from, const h
         return is_there ? EDGE_TRANSFER : EDGE_ABSENT;
     }
     if (!hki_op_is_collective(op)) {
+        if (HK_FLIGHT_ORDINAL(&wait->call.signature) && theirs && from != to &&
+            cause_lacks_counterpart(from, wait, to, theirs))
+            return EDGE_ABSENT;
         if (!named && (!theirs || from == to || !receives_from_any(wait))) return EDGE_NONE;
         if (cause_ended_peers(wait) && cause_has_left(to, flight_comm_id(wait))) return EDGE_NONE;
         return has_matching_call(to, wait) ? EDGE_TRANSFER : EDGE_ABSENT;
@@ -120,7 +127,10 @@ static wait_edge edge_to(const flight_job *job, const flight_rank *from, const h
                         (scans ? theirs->status.rank < wait->status.rank : !hki_op_rooted(op));
     /* The waiter names in turn the ranks that it receives from and those that it sends to. */
     if (scans && theirs && named && !needed && misses_lower_rank(job, wait)) return EDGE_NONE;
-    if (theirs && flight_rank_entered(to, theirs) < wait->call.seq)
+    const bool is_behind = theirs && flight_is_behind(to, theirs) &&
+                           hki_op_is_collective(theirs->call.signature.op) &&
+                           theirs->call.seq <= wait->call.seq;
+    if (is_behind || (theirs && flight_rank_entered(to, theirs) < wait->call.seq))
         return named || needed ? EDGE_ABSENT : EDGE_NONE;
     if (!named) return EDGE_NONE;
     /* A straggler may have arrived after the timeout. */
@@ -204,6 +214,7 @@ static wait_edge graph_edge(const wait_graph *g, size_t from, const hk_flight_co
 static bool is_hang(const wait_graph *g, const flight_rank *r, const hk_flight_comm *wait)
 {
     const uint64_t ns = flight_waited_ns(r, wait);
+    if (flight_is_behind(r, wait)) return false;
     if (!ns || ns < g->least_ns || (wait->side && !g->from_side_waits)) return false;
     if (hki_op_is_collective(wait->call.signature.op)) return true;
     if (!flight_is_awaited(r, wait)) return false;
@@ -229,7 +240,9 @@ static cause_finding verdict_of(const wait_graph *g, const flight_rank *waiter,
                              ((wait->failed || !flight_rank_lives(waiter)) &&
                               (g->timed_out || flight_waited_ns(waiter, wait) >= CAUSE_HANG_NS));
     if (r->state == HK_FLIGHT_DEAD && !ended_later) return FOUND_DEATH;
-    if (flight_rank_waits_for_gpu(r) && waiter != r) return FOUND_LATE;
+    /* A stream may be behind because it is blocked in an earlier call of another library. */
+    const bool may_be_held_up = HK_FLIGHT_IS_WATCHED(&wait->call.signature) && is_blocked(g, r, 0);
+    if (flight_rank_waits_for_gpu(r) && waiter != r && !may_be_held_up) return FOUND_LATE;
     if (edge != EDGE_ABSENT || is_blocked(g, r, awaited_thread(waiter, wait, r)))
         return FOUND_NOTHING;
     /* After a slow reply, the record of rank i may be older than the wait. */

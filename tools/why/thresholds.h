@@ -11,6 +11,7 @@
 #define SHORT_HANG_NS 100000000U    /* a wait that a rank was last seen in before a timeout */
 #define BLOCKED_NS 250000000U       /* a rank that has waited for less may be about to continue */
 #define LOSSY_WAIT_NS 5000000000ULL /* that a slow or lossy link may delay a small message */
+#define BACKEND_NS 5000000000ULL    /* that another library may take for a call */
 #define STRAGGLER_SHARE 0.2         /* of the time, by which each other rank is blocked longer */
 #define WORKING_CPUS 0.1            /* a late rank that uses so many is not stuck */
 #define WORKING_IO_NS 3000000000ULL /* nor is one that has read or written within this time */

@@ -53,6 +53,17 @@ typedef struct hk_flight_signature {
 /* Its type and tag need only agree between ranks that exchange elements. Since 0.10. */
 #define HK_FLIGHT_IS_PAIRWISE(signature) ((signature)->redop == 0xff && (signature)->reduction == 1)
 
+/* As `algorithm`, these mark a call of another library (watch.h). The second one follows calls that
+ * were not seen, so its number may differ between ranks. Since 0.11. */
+#define HK_FLIGHT_WATCHED (UINT32_MAX - 2)
+#define HK_FLIGHT_UNCOMPARED (UINT32_MAX - 3)
+#define HK_FLIGHT_IS_WATCHED(signature) ((signature)->algorithm - HK_FLIGHT_UNCOMPARED < 2)
+/* Counts the watched sends, or receives, with one peer and tag from 1; 0: not known. */
+#define HK_FLIGHT_ORDINAL(signature)                                                               \
+    ((signature)->algorithm == HK_FLIGHT_WATCHED ? (signature)->reduction / 2 : 0)
+/* In `peer`, with the job's rank: it is on a host that the communicator does not reach. */
+#define HK_FLIGHT_OTHER_HOST (1 << 30)
+
 typedef struct hk_flight_call {
     uint64_t seq;   /* in its communicator; sends and receives count separately */
     uint32_t comm;  /* the upper half of its uid */

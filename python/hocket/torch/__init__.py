@@ -24,6 +24,7 @@ from .backend._group import Options, backend_of
 from ._launcher import extend_rendezvous
 from .backend._registry import register
 from .diagnosis._divergence import apply_variable, check_replicas
+from .diagnosis._watch import watch_by_variable
 from .optimization._switch import optimize, optimize_by_variable
 from .recovery._fault_tolerant import FaultTolerant
 from .recovery._sampler import ElasticBatchSampler
@@ -97,3 +98,4 @@ if _values.getenv(VARIABLE):
 apply_variable()
 optimize_by_variable()
 compress_by_variable()
+watch_by_variable()

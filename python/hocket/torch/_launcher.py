@@ -22,6 +22,7 @@ from .._handle import Handle
 from . import _patches
 from .backend import _connect
 from .base import _startup, _tree
+from .diagnosis import _watch
 from .recovery import _respawned
 from .recovery._default_group import must_join
 from .replacement._replace import _wanted
@@ -111,7 +112,8 @@ def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Re
         and _is_for_hocket()
     ):
         return _rendezvous(options["timeout"])
-    if _is_for_hocket() or _is_for_replaced_gloo():
+    is_watched = _watch.is_requested() and _patches.locals_of("init")
+    if _is_for_hocket() or _is_for_replaced_gloo() or is_watched:
         return _recorded(original, url, options)
     return original(url, **options)
 

@@ -184,6 +184,18 @@ PATCHES = {
         "A rank that has joined waits for its buckets before its all_reduce of unused parameters, "
         "and the other ranks after it.",
     ),
+    # With HOCKET_WATCH.
+    "group_ranks": Patch(
+        (f"{_C10D}:_pg_group_ranks",), "Nothing else shows each group's creation and its end."
+    ),
+    # With its first backend that orders calls on streams.
+    "watched_coalescing": Patch(
+        _of_groups("_start_coalescing", "_end_coalescing"), "The dispatcher does not see them."
+    ),
+    "watched_backward": Patch(
+        ("torch.autograd:_engine_run_backward",),
+        "The thread that makes the calls of a GPU's backward pass has no Python stack.",
+    ),
     # With the first shrink_group.
     "shrunk_group": Patch(
         (f"{_C10D}:_create_shrunk_process_group",),
@@ -196,7 +208,7 @@ PATCHES = {
     ),
 }
 
-# extension/native/math_bits.cpp also registers dispatcher kernels for the operators of c10d.
+# math_bits.cpp and watch.cpp in extension/native also register kernels for the operators of c10d.
 
 FRAMES = {
     "new_group": Frame(

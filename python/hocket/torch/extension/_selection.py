@@ -63,6 +63,12 @@ def _warn_once(text: str) -> None:
     _warned = True
 
 
+def why_no_extension() -> str:
+    """Builds the extension if necessary, and returns "" if it is loaded."""
+    _state(lambda: _build.build(in_job=True))
+    return _failure
+
+
 def build_alone() -> None:
     """Builds the extension for a process without peers, or says why it cannot."""
     if requested() != "python" and not _build.why_too_old():

@@ -25,6 +25,8 @@ void find_site(Site &site)
     hk_tool_python_site_add(&site, nullptr, 0, nullptr);
 }
 
+} // namespace
+
 const Site &current_site()
 {
     uint64_t key = 1;
@@ -41,7 +43,6 @@ const Site &current_site()
     return entry->second;
 }
 
-// Writes "f32[4, 8]", or nothing if that is too long.
 void write_shape(const at::Tensor &tensor, std::array<char, 40> &text)
 {
     if (tensor.is_nested()) return;
@@ -54,8 +55,6 @@ void write_shape(const at::Tensor &tensor, std::array<char, 40> &text)
     }
     *at = ']';
 }
-
-} // namespace
 
 void record_call_site(hk_comm *comm, at::TensorList tensors)
 {

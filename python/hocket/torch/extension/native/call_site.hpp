@@ -9,6 +9,10 @@
 
 namespace hocket {
 
+// Returns that of the calling thread, which stays valid until it asks again. It needs no GIL.
+const hk_python_site &current_site();
+// Writes "f32[4, 8]", or nothing if that is too long.
+void write_shape(const at::Tensor &, std::array<char, 40> &text);
 // Describes the next call on `comm`, whose data is `tensors`. It needs no GIL.
 void record_call_site(hk_comm *comm, at::TensorList tensors);
 

@@ -19,6 +19,7 @@ constexpr unsigned memory_type_device = 2;
 constexpr int error_not_initialized = 3, error_stub_library = 34;
 constexpr int first_kernel_error = 700, last_kernel_error = 719;
 constexpr uintptr_t stream_legacy = 1;
+constexpr int capture_mode_relaxed = 2;
 using GetAttributes = int (*)(unsigned count, const int *attributes, void **values, uint64_t at);
 using GetErrorName = int (*)(int error, const char **name);
 
@@ -97,6 +98,27 @@ void *current_stream_handle(c10::Device device)
 {
     void *handle = native_handle(device);
     return handle ? handle : reinterpret_cast<void *>(stream_legacy);
+}
+
+bool is_capturing(c10::Device device)
+{
+#if HOCKET_HAS_NATIVE_HANDLE
+    return c10::impl::VirtualGuardImpl(device.type()).getStream(device).is_capturing();
+#else
+    static const auto get_status = reinterpret_cast<int (*)(void *, int *)>(
+        find_function(driver, "cuStreamIsCapturing"));
+    int status = 0;
+    return get_status && !get_status(native_handle(device), &status) && status;
+#endif
+}
+
+void relax_capture_mode()
+{
+    for (void *exchange : {find_function(driver, "cuThreadExchangeStreamCaptureMode"),
+                           dlsym(RTLD_DEFAULT, "hipThreadExchangeStreamCaptureMode")}) {
+        int mode = capture_mode_relaxed;
+        if (exchange) reinterpret_cast<int (*)(int *)>(exchange)(&mode);
+    }
 }
 
 } // namespace hocket

@@ -22,4 +22,9 @@ c10::Stream side_stream(c10::Device);
 // memory is staged too.
 void *current_stream_handle(c10::Device);
 
+// Returns whether the calling thread's current stream is being captured into a graph.
+bool is_capturing(c10::Device);
+// Lets the calling thread query events while another one captures a graph.
+void relax_capture_mode();
+
 } // namespace hocket

@@ -7,6 +7,7 @@
 #include "future_threads.hpp"
 #include "math_bits.hpp"
 #include "step_phases.hpp"
+#include "watch.hpp"
 #include "work.hpp"
 
 #include <hocket/unstable/call_site.h>
@@ -298,6 +299,20 @@ void bind_backend(py::module_ &module)
         .def("_reduce_parts", &Self::reduce_parts, WithoutGil());
 }
 
+void bind_watch(py::module_ &module)
+{
+    module.def("watch",
+               [](const c10d::ProcessGroup &group, const std::vector<c10::Device> &devices,
+                  uintptr_t comm, std::vector<int32_t> peers, bool has_streams, bool reports_ends) {
+                   watch(group, devices, reinterpret_cast<hk_comm *>(comm), std::move(peers),
+                         has_streams, reports_ends);
+               });
+    module.def("unwatch", unwatch, WithoutGil());
+    module.def("_start_coalescing", start_coalescing, WithoutGil());
+    module.def("_end_coalescing", end_coalescing, WithoutGil());
+    module.def("note_backward", note_backward);
+}
+
 } // namespace
 
 bool is_main_thread() { return syscall(SYS_gettid) == getpid(); }
@@ -321,6 +336,7 @@ PYBIND11_MODULE(hocket_torch_native, module)
     bind_work(module);
     bind_communicator(module);
     bind_backend(module);
+    bind_watch(module);
     module.def("set_program_key", [](uint64_t key) { IssueOrder::program_key = key; });
     module.def("set_callback", [](uint64_t key, int id) {
         IssueOrder::callback_key = key;

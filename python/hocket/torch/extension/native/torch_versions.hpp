@@ -11,10 +11,12 @@
 #define HOCKET_HAS_SHRINK HOCKET_TORCH_FROM(10)
 #define HOCKET_HAS_GROUP_DESC HOCKET_TORCH_FROM(12)
 #define HOCKET_HAS_GATHER_SINGLE HOCKET_TORCH_FROM(14)
-// c10::Stream::native_handle.
+// c10::Stream::native_handle and is_capturing.
 #define HOCKET_HAS_NATIVE_HANDLE HOCKET_TORCH_FROM(13)
 // c10d::Work::hasFutureResult.
 #define HOCKET_HAS_FUTURE_RESULT_QUERY HOCKET_TORCH_FROM(16)
+// c10d::Work::getTimeout.
+#define HOCKET_HAS_WORK_TIMEOUT HOCKET_TORCH_FROM(16)
 
 namespace hocket {
 
