@@ -25,9 +25,9 @@
  * A Python rank that makes no calls records its stack four times per second. That needs no ptrace,
  * but the GIL, so `why` says if native code holds it.
  *
- * From Python 3.15, the native backend does not record each call's line. A Python without the GIL
- * records no stacks either. In a C or JAX program, a thread that is blocked in a call counts as its
- * whole rank. */
+ * On a free-threaded Python, or one after 3.15, the native backend does not record each call's
+ * line. A Python without the GIL records no stacks either. In a C or JAX program, a thread that is
+ * blocked in a call counts as its whole rank. */
 #ifndef HOCKET_FLIGHT_CAUSE_H
 #define HOCKET_FLIGHT_CAUSE_H
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 // Reads the calling thread's Python frames without the GIL. Their layout is private to CPython, so
-// there are none on a release after 3.14, or on a free-threaded one.
+// there are none on a release after 3.15, or on a free-threaded one.
 #pragma once
 
 #include <Python.h>
@@ -59,7 +59,7 @@ template <class Visit> void visit_python_frames([[maybe_unused]] Visit visit)
 #elif PY_MINOR_VERSION == 11
     for (const _PyInterpreterFrame *f = thread->cframe->current_frame; f; f = f->previous)
         if (!visit(PythonFrame{f->f_code, 2 * _PyInterpreterFrame_LASTI(f)})) return;
-#elif PY_MINOR_VERSION <= 14 && !defined Py_GIL_DISABLED
+#elif PY_MINOR_VERSION <= 15 && !defined Py_GIL_DISABLED
     struct {                  // the start of a frame, whose header is not valid C++
         uintptr_t executable; // with flags in its lowest bits
         _PyInterpreterFrame *previous;
