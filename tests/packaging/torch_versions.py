@@ -59,6 +59,7 @@ def install(build, release, wheel):
     python = virtualenv(build / "torch" / release, *packages, conda=True) / "bin/python"
     if not variant:
         virtualenv(python.parents[1], f"torch=={release}.{patch}")
+    virtualenv(python.parents[1], "py-spy")
     pip(python, "install", "--force-reinstall", wheel)
     return python
 
