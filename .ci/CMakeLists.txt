@@ -124,5 +124,5 @@ stage(campaigns torch-differential "make torch-differential")
 stage(campaigns torch-progress "make torch-progress ARGS=\"--late '*/ranks=$(({} + 1))/*'\"" 7)
 stage(campaigns torch-versions "make torch-versions ARGS=--shard={}/4" 4)
 stage(campaigns torch-cuda-build "${torch_2_14} --shard={}/6" 6)
-stage(campaigns python-versions
-      "make torch-versions ARGS='2.7 2.9 2.10 --tests why_lines --shard={}/3'" 3)
+stage(campaigns python-versions # 2.16 adds Python 3.15, but has 5 GB
+      "make torch-versions ARGS='2.7 2.9 2.10 2.16 --tests why_lines --shard={}/4'" 4)

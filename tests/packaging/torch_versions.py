@@ -35,7 +35,7 @@ RELEASES = {
     "2.13": (0, "3.12", "generic"),
     "2.14": (1, "3.13", "mkl"),
     "2.15": (0, "3.12", None),
-    "2.16": (0, "3.14", None),
+    "2.16": (0, "3.15", None),
 }
 ALL_ITEMS = "on: allocator, fused-adam, zero-copy, overlap"
 TESTS = {
