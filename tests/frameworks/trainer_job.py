@@ -4,7 +4,7 @@
     trainer_job.py transformers|lightning.pytorch|pytorch_lightning FOLDER [OPTION...]
 
 FAULT=RANK,POINT,STEP,SIGNAL[,RANKS] signals a rank, or all for "*", once it has made STEP steps.
-On two ranks, step 5 waits for the file GATE.
+On two ranks, step 5 waits for the file GATE. With the option cuda, all ranks share GPU 0.
 """
 
 from __future__ import annotations
@@ -73,6 +73,7 @@ class Network(nn.Module):  # type: ignore[misc]
         self.step = lambda: 0
         self.head.weight.register_hook(lambda _: reach("backward", self.step()))
         self.passes = 0
+        self.noise: dict[int, Any] = {}  # one draw in each step, however many batches it has
 
     def forward(self, x: Any, labels: Any = None) -> Any:
         self.passes += self.training
@@ -80,6 +81,11 @@ class Network(nn.Module):  # type: ignore[misc]
             reach("evaluation", self.step())
         elif self.passes % ACCUMULATION == 0:
             reach("accumulation", self.step())
+        if x.is_cuda and self.training:
+            if (step := self.step()) not in self.noise:
+                self.noise[step] = torch.rand(4, device=x.device)
+                os.write(1, f"\ndrawn in step {step}: {self.noise[step].tolist()}\n".encode())
+            x = x + self.noise[step]
         hidden = self.body(x).last_hidden_state.mean(1) if self.is_pretrained else self.body(x)
         if labels is None:
             return self.head(hidden)
@@ -149,7 +155,8 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
     strategy = "no" if {"pretrained", "tokens", "tied"} & set(options) else "steps"
     arguments = transformers.TrainingArguments(
         folder,
-        use_cpu=True,
+        use_cpu="cuda" not in options,
+        ddp_backend="gloo" if "cuda" in options else None,
         max_steps=STEPS * (1 + ("pretrained" in options)),
         per_device_train_batch_size=BATCH,
         gradient_accumulation_steps=ACCUMULATION,
@@ -220,11 +227,12 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
         callbacks = [package.callbacks.ModelCheckpoint(monitor="epoch_number")]
     if "average" in options:
         callbacks.append(package.callbacks.WeightAveraging())
+    on_gloo = package.strategies.DDPStrategy(process_group_backend="gloo")
     trainer = package.Trainer(
-        accelerator="cpu",
+        accelerator="cuda" if "cuda" in options else "cpu",
         devices=int(os.environ.get("DEVICES", 1)),
         num_nodes=3,
-        strategy="ddp",
+        strategy=on_gloo if "cuda" in options else "ddp",
         default_root_dir=folder,
         max_steps=2 * STEPS if is_pretrained else STEPS if "last" in options else -1,
         max_epochs=-1 if is_pretrained else 3,
@@ -248,6 +256,8 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
 
 def main(framework: str, folder: str, *words: str) -> None:
     options = list(words)
+    if "cuda" in options:
+        os.environ["LOCAL_RANK"] = "0"
     if "hocket" in options:
         dist.init_process_group("hocket")
     network = Network(options).train()

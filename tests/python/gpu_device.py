@@ -108,6 +108,21 @@ def nccl_variables(rank: int, interface: str) -> dict[str, str]:
     return {"NCCL_HOSTID": f"host{rank}", "NCCL_NET": "Socket", "NCCL_SOCKET_IFNAME": interface}
 
 
+def prepare() -> None:
+    """Call it before ranks are forked, outside their time limit."""
+    if device_type() == MOCK:
+        _library()
+
+
+def select(rank: int) -> torch.device:
+    """Returns the rank's device, and makes it the current one."""
+    if device_type() == MOCK:
+        _load_test_device()
+    device = torch.device(device_type(), rank % torch.accelerator.device_count())
+    torch.accelerator.set_device_index(device)
+    return device
+
+
 def _rank(
     rank: int,
     ranks: int,
@@ -120,10 +135,7 @@ def _rank(
     *args: Any,
 ) -> Any:
     torch.set_num_threads(1)
-    if device_type() == MOCK:
-        _load_test_device()
-    device = torch.device(device_type(), rank % torch.accelerator.device_count())
-    torch.accelerator.set_device_index(device)
+    device = select(rank)
     if hosts:
         os.environ["HOCKET_HOST_KEY"] = hosts[rank]
     os.environ.update(nccl_variables(rank, os.environ.setdefault("GLOO_SOCKET_IFNAME", "lo")))
@@ -163,8 +175,7 @@ def run(
     The backend "gloo" means hocket in its place, unlike "real gloo". ``bind`` passes ``device_id``.
     ``hosts`` has a letter for each rank.
     """
-    if device_type() == MOCK:
-        _library()  # here, outside the time limit of the ranks
+    prepare()
     return launcher.run(ranks, place, _rank, body, name, bind, hosts, not lost, *args, lost=lost)
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import torch
 from torch import Tensor
+from torch.nn import Module
 from torch.nn.parallel import DistributedDataParallel
 from torch.utils._pytree import tree_map_only
 
@@ -52,6 +53,7 @@ class ReplicaState:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._initial = {id(owner): _scalars(owner) for owner in self._owners()}
+        self._gpu = next((p.device for p in replica.optimized() if not p.is_cpu), None)
         self.generators = SharedGenerators(replica.cuda_device())
 
     def _owners(self) -> list[Any]:
@@ -65,7 +67,7 @@ class ReplicaState:
         """A transfer sends a tensor once, however often it appears."""
         replica, parameters = self._replica, self._replica.parameters()
         index = {p: i for i, p in enumerate(parameters)}
-        return {
+        state: dict[str, Any] = {
             "objects": [o.state_dict() for o in replica.objects],
             "modules": [(m.training, dict(m._buffers.items())) for m in replica.modules()],
             "attributes": [(self._changed(o), _tensors(vars(o))) for o in self._owners()],
@@ -73,11 +75,19 @@ class ReplicaState:
             "optimizers": [_save_optimizer(o, index) for o in replica.optimizers],
             "random": self.generators.save(),
         }
+        # All tensors arrive on the CPU. Models copy theirs, but other owners may keep them.
+        others = [s for o, s in zip(replica.objects, state["objects"]) if not isinstance(o, Module)]
+        kept = others, state["modules"], state["attributes"], state["optimizers"]
+        values = leaves(kept) if self._gpu else ()
+        return {**state, "on_gpu": [t for _, t in values if type(t) is Tensor and not t.is_cpu]}
 
     @torch.no_grad()  # type: ignore[untyped-decorator]
     def load(self, state: dict[str, Any], with_gradients: bool = True) -> None:
         """Takes the gradients out of ``state``: a snapshot must copy one that has an alias."""
         replica, parameters = self._replica, self._replica.parameters()
+        for t in state.pop("on_gpu"):
+            if self._gpu and t.is_cpu:  # in place, as the state refers to it
+                torch.utils.swap_tensors(t, t.to(self._gpu).requires_grad_(t.requires_grad))
         for module, (training, buffers) in zip(replica.modules(), state["modules"]):
             module.training = training
             _load_tensors(module._buffers, buffers)
@@ -178,7 +188,7 @@ def _load_entries(optimizer: Any, saved: dict[str, Any], parameters: list[Any]) 
 
 
 def _moved(entry: Any, device: torch.device) -> Any:
-    """Step counts stay on the CPU."""
+    """Step counts stay on the CPU, if the sender had them there."""
     if device.type == "cpu":
         return entry
-    return tree_map_only(Tensor, lambda t: t.to(device) if t.dim() else t, entry)
+    return tree_map_only(Tensor, lambda t: t.to(device) if t.dim() or not t.is_cpu else t, entry)
