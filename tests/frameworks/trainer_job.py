@@ -258,6 +258,8 @@ def main(framework: str, folder: str, *words: str) -> None:
     options = list(words)
     if "cuda" in options:
         os.environ["LOCAL_RANK"] = "0"
+        if "MOCK_CUDA_PROFILE" in os.environ:  # see tests/gpu/cuda_torch
+            importlib.import_module("host_kernels").install()
     if "hocket" in options:
         dist.init_process_group("hocket")
     network = Network(options).train()

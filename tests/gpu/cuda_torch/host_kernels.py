@@ -12,12 +12,16 @@ import warnings
 from typing import Any
 
 import torch
-from torch.utils._pytree import tree_leaves, tree_map
+from torch.utils._pytree import tree_leaves, tree_map, tree_map_only
 
 OPERATORS = """fill_ add add_ sub sub_ mul mul_ div div_ addmm mm sum mean tanh tanh_backward pow
 cat index_select index_fill_ index_copy_ ne eq any all abs isnan neg maximum minimum _chunk_cat
 split_with_sizes_copy _foreach_add_ _foreach_copy_ take arange linalg_vector_norm ne_ addmm_
-_foreach_zero_ zero_"""
+_foreach_zero_ zero_ lerp_ addcmul_ addcdiv_ sqrt _fused_adam_ _fused_adamw_ _foreach_lerp_
+_foreach_mul_ _foreach_addcmul_ _foreach_addcdiv_ _foreach_sqrt _foreach_div_ _foreach_sub_
+_foreach_norm native_batch_norm native_batch_norm_backward _log_softmax _log_softmax_backward_data
+nll_loss_forward nll_loss_backward reciprocal clamp isinf where bitwise_or bitwise_and logical_or
+equal gt lt ge le _foreach_clamp_max_"""
 
 _library = torch.library.Library("aten", "IMPL")
 _backing = ctypes.CDLL("libcuda.so.1").mock_cuda_backing
@@ -59,9 +63,21 @@ def _compute(op: Any, *args: Any, **kwargs: Any) -> Any:
             return None
         if op._schema.is_mutable:
             return args[0] if out is None else out
-        output = torch.empty(result.shape, dtype=result.dtype, device=device)
-        _on_host(output).copy_(result)
-        return output
+        return tree_map_only(torch.Tensor, functools.partial(_on_device, device), result)
+
+
+def _on_device(device: torch.device, result: Any) -> Any:
+    output = torch.empty(result.shape, dtype=result.dtype, device=device)
+    _on_host(output).copy_(result)
+    return output
+
+
+def _uniform(tensor: Any, low: float = 0, high: float = 1, generator: Any = None) -> Any:
+    """Like the kernel, it depends on the seed and the offset of the device's generator."""
+    generator = generator or torch.cuda.default_generators[tensor.device.index]
+    generator.set_offset(offset := generator.get_offset() + 4)
+    host = torch.Generator().manual_seed(hash((generator.initial_seed(), offset)))
+    return tensor.copy_(torch.empty(tensor.shape).uniform_(low, high, generator=host))
 
 
 def _copy(original: Any, keys: Any, target: Any, source: Any, non_blocking: bool = False) -> Any:
@@ -78,8 +94,10 @@ def install() -> None:
     """Replaces the operators in this process. It does not initialize CUDA."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # about overriding kernels
+        torch.backends.cudnn.enabled = False
         original = torch.library.get_kernel("aten::copy_", "CUDA")
         _library.impl("copy_", functools.partial(_copy, original), "CUDA", with_keyset=True)
+        _library.impl("uniform_", _uniform, "CUDA")
         for name in OPERATORS.split():
             packet = getattr(torch.ops.aten, name)
             for op in (getattr(packet, overload) for overload in packet.overloads()):

@@ -227,9 +227,15 @@ class _TrainerRun(Run):
             path, is_due = self.record.folder / path.name, False
         state = trainer.args.distributed_state
         alone = type(state.distributed_type).NO  # the Trainer then runs no collective
+        methods = {
+            "_save": functools.partial(_save_untied, trainer, trainer._save),
+            # Alone, it would save CUDA's generator in a format that a restart cannot load.
+            "_save_rng_state": setting(state, distributed_type=state.distributed_type)(
+                trainer._save_rng_state
+            ),
+        }
         with setting(state, distributed_type=alone, process_index=0, local_process_index=0):
-            untied = functools.partial(_save_untied, trainer, trainer._save)
-            with setting(trainer.args, save_only_model=False), setting(trainer, _save=untied):
+            with setting(trainer.args, save_only_model=False), setting(trainer, **methods):
                 # A model's save_pretrained() asks torch, and writes nothing on another rank.
                 with setting(torch.distributed, get_rank=lambda group=None: 0):
                     partial = self._save_in(self.partial / f"rank-{self.rank}")
