@@ -21,7 +21,7 @@ _foreach_zero_ zero_ lerp_ addcmul_ addcdiv_ sqrt _fused_adam_ _fused_adamw_ _fo
 _foreach_mul_ _foreach_addcmul_ _foreach_addcdiv_ _foreach_sqrt _foreach_div_ _foreach_sub_
 _foreach_norm native_batch_norm native_batch_norm_backward _log_softmax _log_softmax_backward_data
 nll_loss_forward nll_loss_backward reciprocal clamp isinf where bitwise_or bitwise_and logical_or
-equal gt lt ge le _foreach_clamp_max_"""
+equal gt lt ge le amax amin masked_fill_"""
 
 _library = torch.library.Library("aten", "IMPL")
 _backing = ctypes.CDLL("libcuda.so.1").mock_cuda_backing
