@@ -124,7 +124,7 @@ def _watch_group(group: Any, members: list[int]) -> None:
     if is_default and backends and own is None and not _is_running:
         _is_running = True
         _job = _start_job(group)
-    job = (own._handle, list(range(own.size()))) if own is not None and own.is_native else _job
+    job = (own._handle, list(range(own._size))) if own is not None and own.is_native else _job
     if not backends or job is None:
         return
     parent, reached = job
