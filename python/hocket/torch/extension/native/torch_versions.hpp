@@ -16,7 +16,7 @@
 // c10d::Work::hasFutureResult.
 #define HOCKET_HAS_FUTURE_RESULT_QUERY HOCKET_TORCH_FROM(16)
 // c10d::Work::getTimeout.
-#define HOCKET_HAS_WORK_TIMEOUT HOCKET_TORCH_FROM(16)
+#define HOCKET_HAS_WORK_TIMEOUT HOCKET_TORCH_FROM(14)
 
 namespace hocket {
 
