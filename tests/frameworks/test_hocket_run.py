@@ -18,7 +18,7 @@ LIMIT_S = 300
 
 @pytest.fixture(scope="module", autouse=True)
 def hosts():
-    testbed.create(4)
+    testbed.create(5)
 
 
 def start(job, host, framework, options, **variables):
@@ -71,3 +71,18 @@ def test_a_rank_of_the_only_host_leaves(framework):
         steps = re.findall(r"^step (\d+) on (\d) ranks, rank 0", launcher.output, re.M)
         assert steps == [(str(k), "3" if k < 4 else "2") for k in range(1, trainer_job.STEPS + 1)]
         assert not list(job.folder.glob("host0/output/_hocket*"))
+
+
+@pytest.mark.parametrize("framework", ["transformers", "lightning.pytorch"])
+def test_ranks_are_lost_during_restarts(framework):
+    """One dies before the process group exists, and one after."""
+    with Job({"HOCKET_REPLACE": "gloo", "OMP_NUM_THREADS": 1}) as job:
+        faults = "4,update,3,SIGKILL,5 0,start,0,SIGKILL,4 1,set-up,0,SIGKILL,3"
+        where = f"--nodes 5 --master {testbed.address(0)}:29500"
+        launchers = [
+            start(job, h, framework, f"{where} --node {h}", FAULT=faults) for h in range(5)
+        ]
+        assert [launcher.wait(LIMIT_S) for launcher in launchers] == [137, 0, 137, 0, 137]
+        steps = re.findall(r"^step (\d+) on (\d) ranks", launchers[1].output, re.M)
+        assert [int(step) for step, _ in steps] == list(range(1, len(steps) + 1))
+        assert steps[-1] == (str(len(steps)), "2") and steps[3][1] == "2"

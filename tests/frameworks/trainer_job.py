@@ -183,6 +183,7 @@ def run_transformers(network: Network, folder: str, options: list[str]) -> None:
     )
     network.step = lambda: trainer.state.global_step
     hocket.torch.checkpoint_on_failure(trainer, os.environ.get("NAME"))
+    reach("set-up", 0)
     trainer.train(resume_from_checkpoint=os.environ.get("RESUME"))
 
 
@@ -192,6 +193,9 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
             super().__init__()
             self.network, self.automatic_optimization = network, "manual" not in options
             self.save_hyperparameters({"data": Path("data") if "best" in options else "data"})
+
+        def setup(self, stage: str) -> None:
+            reach("set-up", 0)
 
         def training_step(self, batch: Any, _: int) -> Any:
             if self.automatic_optimization:
@@ -256,6 +260,7 @@ def run_lightning(package: Any, network: Network, folder: str, options: list[str
 
 def main(framework: str, folder: str, *words: str) -> None:
     options = list(words)
+    reach("start", 0)
     if "cuda" in options:
         os.environ["LOCAL_RANK"] = "0"
         if "MOCK_CUDA_PROFILE" in os.environ:  # see tests/gpu/cuda_torch

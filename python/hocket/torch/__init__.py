@@ -31,6 +31,7 @@ from .recovery._sampler import ElasticBatchSampler
 from .replacement._replace import VARIABLE, install, original, replace
 from .replacement._standalone import create_group
 from .trainers._entry import checkpoint_on_failure
+from .trainers._restart import begin_set_up
 from .training._gradient_wire import compress_by_variable
 from .training._hierarchical import HierarchicalState, hierarchical_groups, hierarchical_hook
 from .training._local_sgd import LocalSGD
@@ -99,3 +100,4 @@ apply_variable()
 optimize_by_variable()
 compress_by_variable()
 watch_by_variable()
+begin_set_up()

@@ -26,6 +26,7 @@ from .diagnosis import _watch
 from .recovery import _respawned
 from .recovery._default_group import must_join
 from .replacement._replace import _wanted
+from .trainers import _restart
 
 _TORCH_VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
 _LAUNCHER_VARIABLES = ("SLURM_PROCID", "OMPI_COMM_WORLD_RANK", "PMI_RANK", "PMIX_RANK")
@@ -105,6 +106,7 @@ def _recorded(original: Callable[..., Rendezvous], url: str, options: dict[str, 
 def _handle(original: Callable[..., Rendezvous], url: str, **options: Any) -> Rendezvous:
     if must_join():
         return _respawned.rendezvous(url)
+    _restart.end_set_up(options.get("timeout") or dist.default_pg_timeout)
     if (
         url in ("env://", "env:")  # an explicit rank or size is in the query
         and not all(map(os.environ.get, _TORCH_VARIABLES))

@@ -21,7 +21,7 @@ import torch
 import torch.distributed as dist
 from torch.nn.parallel import DistributedDataParallel
 
-from ... import _errors, _recovery
+from ... import _recovery
 from ..._comm import Comm
 from ..._library import library
 from ..backend._group import abort_all_groups, backend_of
@@ -34,7 +34,7 @@ from ._refusal import reject, reject_sharding, say
 from ._regrouping import Regrouping
 
 _EXIT_CODE = os.EX_TEMPFAIL
-_FAILURES = (_errors.PeerLost, _errors.Timeout, _errors.Aborted)
+_FAILURES = _restart.FAILURES
 _MAX_BUFFER_ELEMENTS = 1 << 16  # of running statistics, which a forward pass changes
 _HISTORY_BYTES = 1 << 13  # more than the library needs
 _SHARDED = {"DTensor", "ShardedTensor", "FullyShardedDataParallel", "ZeroRedundancyOptimizer"}
@@ -213,6 +213,8 @@ class Run:
         if self._is_active and isinstance(error, Exception):
             if isinstance(error, _FAILURES) or self._cause():
                 self._stop(f"{type(error).__name__}: {error}")
+        elif self._comm and _restart.is_hocket_run() and isinstance(error, _FAILURES):  # in set-up
+            self._stop(f"{type(error).__name__}: {error}")
 
     def barrier(self) -> None:
         if self._comm:
@@ -274,7 +276,7 @@ class Run:
         """Raises NoQuorum, before it writes anything, if the others may go on without this rank."""
         self._is_stopping = True
         _record.keep_finished_runs()
-        say(f"stopping at step {self.step}: {cause}")
+        say(f"stopping {f'at step {self.step}' if self._is_active else 'in the set-up'}: {cause}")
         generators = _random_state.save()  # those of the next step, if others have ended this one
         is_writer = False
         with contextlib.suppress(*_FAILURES):
