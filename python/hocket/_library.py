@@ -196,6 +196,7 @@ _FUNCTIONS: dict[str, tuple[object, list[object]]] = {
     "hk_tool_flight_store": (None, [c_char_p, c_char_p]),
     "hk_tool_flight_exception": (None, [c_char_p]),
     "hk_tool_name_group": (None, [_P, c_char_p, _P]),
+    "hk_tool_watch_mute": (None, []),
     "hk_tool_watch_start": (c_int, [_P]),
     "hk_tool_watch_settle": (None, [c_int]),
     "hk_tool_mismatch_lines": (c_char_p, [_P]),

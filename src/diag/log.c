@@ -111,8 +111,11 @@ bool hki_log_misset(char text[160])
     return true;
 }
 
+_Thread_local bool hki_log_is_muted;
+
 bool hki_log_on(int level, unsigned subsys)
 {
+    if (hki_log_is_muted) return false;
     pthread_once(&once, start);
     return level <= max_level && (level <= HKI_LOG_WARN || (subsystems & subsys));
 }

@@ -22,6 +22,8 @@ enum {
     HKI_LOG_ALL = 255
 };
 
+extern _Thread_local bool hki_log_is_muted;
+
 bool hki_log_on(int level, unsigned subsys);
 /* Has a setting of the log no effect? Then text says which. */
 bool hki_log_misset(char text[160]);

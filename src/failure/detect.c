@@ -117,7 +117,7 @@ static void stall_line(hki_tasks *tasks, hk_request *t, uint32_t rank, uint64_t 
     hki_late_text(&c, late, sizeof late);
     if (t->watched && t->kind == HKI_TASK_COLLECTIVE &&
         (rank >= tasks->routes->shape.ranks || (c.late.entered >= t->seq && !*late)))
-        snprintf(who, sizeof who, "its backend, or for a rank's stream");
+        snprintf(who, sizeof who, "its backend, a rank's stream or an unwatched host");
     if (hki_payload_wait_reason(t)) {
         snprintf(who, sizeof who, "%s", hki_wait_reason_text(hki_payload_wait_reason(t)));
         *late = 0;

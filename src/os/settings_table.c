@@ -207,8 +207,8 @@ static const hki_setting table[] = {
      .help = "PyTorch programs that ask for gloo, or for no backend, use hocket. gloo:cpu "
              "leaves CUDA tensors to Gloo."},
     {"HOCKET_QUIET", HKI_SETTING_SWITCH, .default_value = "off",
-     .help = "Omits the lines with which rank 0 confirms HOCKET_REPLACE, HOCKET_OPTIMIZE and "
-             "HOCKET_GRADIENT_WIRE, or suggests HOCKET_SITE."},
+     .help = "Omits the lines with which rank 0 confirms HOCKET_REPLACE, HOCKET_OPTIMIZE, "
+             "HOCKET_GRADIENT_WIRE and HOCKET_WATCH, or suggests HOCKET_SITE."},
     {"HOCKET_OPTIMIZE",
      TEXT("on (1), off (0), or a list of allocator, fused-adam, zero-copy and overlap"),
      .default_value = "off", .on = "on", .off = "off",

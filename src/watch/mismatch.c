@@ -108,20 +108,22 @@ static void describe(hki_watch *w, const difference *d, char lines[HKI_TEXT])
         const uint32_t rank = i ? report->culprit : detail.reporter;
         const call_line *its = &d->lines[rank];
         if (*its->line)
-            hki_append(&out, ". Rank %u called %.31s at %.159s",
-                       hki_routes_job_rank(&comm->routes, rank),
-                       *its->function ? its->function : "it", its->line);
+            hki_append(
+                &out, ". Rank %u called %.31s at %.159s", hki_routes_job_rank(&comm->routes, rank),
+                *its->function ? its->function : hki_op_name(i ? detail.theirs.op : detail.mine.op),
+                its->line);
     }
 }
 
 /* The farewell ends the ranks outside the group. */
 static _Noreturn void end_process(hk_comm *comm, const char *lines)
 {
-    char reason[HKI_REASON];
+    char reason[HKI_REASON], suffix[HKI_TEXT];
+    snprintf(suffix, sizeof suffix, "%s. HOCKET_WATCH ends this process", lines);
     const hki_failure_report *report = &comm->failure.report;
     hki_lock_take(&comm->engine->lock);
     comm->engine->recorder.record->header.failure.status = HK_OK; /* such as a peer's exit */
-    hki_failure_announce(&comm->failure, &comm->tasks, lines);
+    hki_failure_announce(&comm->failure, &comm->tasks, suffix);
     hki_lock_give(&comm->engine->lock);
     if (!hki_failure_reason(report, reason))
         snprintf(reason, sizeof reason, "ended with " HKI_WATCH_REASON " %u and %u",

@@ -4,6 +4,7 @@
  * while the program is blocked in either. */
 #include "watch/watch.h"
 
+#include "diag/log.h"
 #include "os/thread.h"
 
 #define TURN_US 50000
@@ -207,6 +208,8 @@ static void close_watch(hki_watch *w, bool is_drained)
 
 static void forget_in_child(void) { memset(&monitor, 0, sizeof monitor); }
 static void watch_forks(void) { pthread_atfork(NULL, NULL, forget_in_child); }
+
+HK_API void hk_tool_watch_mute(void) { hki_log_is_muted = true; }
 
 HK_API hk_status hk_tool_watch_start(hk_comm *comm)
 {

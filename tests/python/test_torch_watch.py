@@ -148,12 +148,15 @@ def test_a_late_rank_is_named_with_its_line(hosts):
         usual()
         hang() if rank == 2 else usual()
 
-    with WatchedJob(body, hosts, variables=lambda _: {"HOCKET_STALL": "1s"}) as job:
+    with WatchedJob(
+        body, hosts, variables=lambda _: {"HOCKET_STALL": "1s", "HOCKET_QUIET": 0}
+    ) as job:
         answer = job.answer(lambda found: "sleeping" in found["advice"])
         assert (answer["cause"], answer["culprits"]) == ("late", [2])
         assert line_of(hang, "sleep") in answer["advice"]
         assert "all_reduce #2 f32[8] sum" in answer["summary"]
         wait_for(lambda: "for rank 2" in job.outputs()[0])
+        assert "".join(job.outputs()).count("hocket: watching gloo") == 1
 
 
 @full
@@ -213,7 +216,7 @@ def test_hosts_that_cannot_connect_are_watched_alone(lacks):
         own = (
             {"HOCKET_WATCH": rank // 2} if lacks == "variable" else {"HOCKET_SLOTS": 4 << rank // 2}
         )
-        return {"HOCKET_INIT_TIMEOUT": "2s", **own}
+        return {"HOCKET_INIT_TIMEOUT": "4s", **own}
 
     def body(rank):
         dist.broadcast(torch.ones(1), 0)
@@ -225,6 +228,7 @@ def test_hosts_that_cannot_connect_are_watched_alone(lacks):
         wait_for(lambda: all("runs" in output for output in job.outputs()))
         said = [output.count("this host is watched alone") for output in job.outputs()]
         assert said == [lacks == "settings", 0, 1, 0]
+        assert [output.count("\n") - 1 for output in job.outputs()] == said
         summary = wait_for(lambda: job.ask("why"), lambda text: "is late" in text, interval_s=0.2)
         assert "Rank 3" in summary and "reduce #2 f32[1] sum root 0" in summary
 

@@ -31,7 +31,7 @@ class WatchedJob(job.Job):
     """Runs ``body(rank)``. ``hosts`` has a letter for each rank."""
 
     def __init__(self, body, hosts, backend="gloo", variables=lambda rank: {}, prepare=None):
-        super().__init__({"HOCKET_WATCH": 1, "GLOO_SOCKET_IFNAME": "lo"})
+        super().__init__({"HOCKET_WATCH": 1, "HOCKET_QUIET": 1, "GLOO_SOCKET_IFNAME": "lo"})
         self.variables["HOCKET_FLIGHT_RECORDER"] = self.folder / "records"
         for rank, host in enumerate(hosts):
             main = functools.partial(self._main, body, rank, len(hosts), backend, prepare)

@@ -32,6 +32,8 @@ typedef enum hk_watch_event {
     HK_WATCH_UNSEEN /* without a call: later ones may be missed, as those of a graph are */
 } hk_watch_event;
 
+/* Mutes the log of the calling thread, for a bootstrap whose failure does not end the job. */
+HK_API void hk_tool_watch_mute(void);
 /* Starts to watch. No collective may precede it, and no operation follow. A mismatch ends the
  * process with exit code 1, on all ranks of the job. */
 HK_API hk_status hk_tool_watch_start(hk_comm *);

@@ -118,6 +118,8 @@ def _bootstrap_through_store(
     @_variables.overriding(variables)
     def join(at: int) -> int:
         nonlocal made
+        if getattr(o, "is_optional", False):
+            library().hold.hk_tool_watch_mute()  # this thread runs nothing else
         if is_basic:
             made = _rendezvous.share(o.store, o.group_rank, o.timeout, made)
         elif not made:

@@ -32,6 +32,7 @@ from ..base import _startup, _tree
 from ..base._behavior import HOCKET
 from ..base._messages import NO_TIMEOUT
 from ..extension import _build, _selection
+from ..extension._build_lock import report
 
 _VARIABLE = "HOCKET_WATCH"
 _OTHER_HOST = 1 << 30  # HK_FLIGHT_OTHER_HOST
@@ -64,7 +65,7 @@ def _foreign_backends(group: Any) -> dict[str, list[torch.device]]:
 
 def _bootstrap(store: Any, ranks: list[int], timeout: timedelta) -> Handle:
     o = _connect.describe(store, ranks.index(dist.get_rank()), len(ranks), timeout, "watch")
-    o.global_ranks_in_group = ranks
+    o.global_ranks_in_group, o.is_optional = ranks, True
     with _startup.creating(o):
         return _connect.bootstrap(o, None, HOCKET)[0]
 
@@ -81,21 +82,23 @@ def _connect_ranks(world: Any) -> tuple[Handle, list[int]]:
     host = dist.PrefixStore(f"{attempt}/{name}/{_values.getenv('HOCKET_HOST_KEY')}", store)
     host.append("ranks", f"{world.rank()} ")
     store.add(f"{attempt}/listed", 1)
-    try:
-        return _bootstrap(store, everyone, timeout), everyone
-    except RuntimeError as error:
-        cause = str(error)
     while store.add(f"{attempt}/listed", 0) < size and time.monotonic() < deadline:
-        time.sleep(0.05)
+        time.sleep(0.02)
+    is_complete = store.add(f"{attempt}/listed", 0) >= size
+    cause = f"not all ranks have come within {timeout.total_seconds():g} s"
+    remedy = f"Set {_VARIABLE} on all ranks, or raise HOCKET_INIT_TIMEOUT"
+    if store.compare_set(f"{attempt}/complete", "", str(is_complete)) == b"True":
+        try:  # all ranks are here, so a failure need not take long
+            return _bootstrap(store, everyone, timeout / 3), everyone
+        except RuntimeError as error:
+            cause = f"the ranks could not connect ({str(error).partition('. ')[0]})"
+            remedy = "Give all hosts the same secret file and settings, and open hocket's ports"
     # The first rank to get here fixes the list, so that a late one is in nobody's.
     ranks = sorted(map(int, host.compare_set("final", "", host.get("ranks").decode()).split()))
     if world.rank() not in ranks:
-        raise RuntimeError(f"it came too late: raise HOCKET_INIT_TIMEOUT. {cause}")
+        raise RuntimeError(f"{cause}. {remedy}")
     if world.rank() == ranks[0]:
-        _warn(
-            f"this host is watched alone, because not all ranks could connect: {cause}. All ranks "
-            f"need {_VARIABLE}, and on several hosts the same secret (`hocket secret`)"
-        )
+        _warn(f"this host is watched alone, because {cause}. {remedy}")
     return _bootstrap(host, ranks, timeout), ranks
 
 
@@ -107,6 +110,9 @@ def _start_job(world: Any) -> tuple[Handle, list[int]] | None:
             failure = _selection.why_no_extension()
         lacking = _tree.first_ranks(handle, {"extension": bool(failure)}, NO_TIMEOUT)
         if not lacking:
+            is_quiet = world.rank() or len(ranks) < world.size() or _values.is_on("HOCKET_QUIET")
+            if not is_quiet:
+                report(f"watching {dist.get_backend(world)}: if the job hangs, run `hocket why`")
             return handle, ranks
         if lacking["extension"] == handle.rank:
             _warn(f"no rank is watched, because rank {world.rank()} has no extension: {failure}")
@@ -143,7 +149,8 @@ def _watch_group(group: Any, members: list[int]) -> None:
         _watched.setdefault(group, []).append(handle)
         if handle is not parent or ranks != members:
             has_description = group.group_desc != "undefined"
-            handle.name_group(group.group_desc if has_description else group.group_name, ranks)
+            label = group.group_desc if has_description else group.group_name
+            handle.name_group(label if ranks == members else f"{label} on this host", ranks)
         if status := handle.lib.free.hk_tool_watch_start(handle.at):
             raise handle.error(status)
         peers = [in_group.get(rank, _OTHER_HOST | rank) for rank in members]
