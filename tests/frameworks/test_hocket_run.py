@@ -86,3 +86,17 @@ def test_ranks_are_lost_during_restarts(framework):
         steps = re.findall(r"^step (\d+) on (\d) ranks", launchers[1].output, re.M)
         assert [int(step) for step, _ in steps] == list(range(1, len(steps) + 1))
         assert steps[-1] == (str(len(steps)), "2") and steps[3][1] == "2"
+
+
+@pytest.mark.parametrize("framework", ["transformers", "lightning.pytorch"])
+def test_a_death_costs_one_restart_if_a_spare_waits(framework):
+    with Job({"HOCKET_REPLACE": "gloo", "OMP_NUM_THREADS": 1, "GATE_ON_THREE": 1}) as job:
+        job.variables.update(GATE=(gate := job.folder / "gate"), TMPDIR=job.folder)
+        first, *_ = begin(job, [0, 1, 2], framework, FAULT="2,update,5,SIGKILL")
+        wait_until(lambda: "step 5 on" in first.output, timeout_s=LIMIT_S)
+        start(job, 3, framework, f"--join {testbed.address(0)}:29500")
+        requests = "hocket-join.*/request*"  # on the spare's host, and relayed to another
+        wait_until(lambda: len(list(job.folder.glob(requests))) > 1, timeout_s=LIMIT_S)
+        gate.touch()
+        assert job.wait(LIMIT_S) == [0, 0, 137, 0]
+        assert first.output.count("resuming the run") == 1 and "step 6 on 3" in first.output

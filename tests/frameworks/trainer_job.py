@@ -4,7 +4,8 @@
     trainer_job.py transformers|lightning.pytorch|pytorch_lightning FOLDER [OPTION...]
 
 FAULT=RANK,POINT,STEP,SIGNAL[,RANKS] signals a rank, or all for "*", once it has made STEP steps.
-On two ranks, step 5 waits for the file GATE. With the option cuda, all ranks share GPU 0.
+On two ranks, or with GATE_ON_THREE on three, step 5 waits for the file GATE.
+With the option cuda, all ranks share GPU 0.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ def report(step: int, options: list[str]) -> None:
     print(f"\nstep {step} on {ranks} ranks, rank {rank}", flush=True)
     if {"pretrained", "slow"} & set(options):  # lets a test act between two steps
         time.sleep(0.3)
-    while (step, ranks) == (5, "2") and not os.path.exists(os.environ.get("GATE", "/")):
+    is_gated = (step, ranks) == (5, "3" if "GATE_ON_THREE" in os.environ else "2")
+    while is_gated and not os.path.exists(os.environ.get("GATE", "/")):
         time.sleep(0.05)
     reach("update", step)
 

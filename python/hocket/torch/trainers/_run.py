@@ -90,7 +90,7 @@ class Run:
         _record.claim(name)
         self._place = root, name, requested
         self._comm: Comm | None = None
-        self.rank, self.ranks, self.step = 0, 1, 0
+        self.rank, self.ranks, self.first_ranks, self.step = 0, 1, 0, 0
         self.resumed: Checkpoint | None = None
         self._disk = -1  # its leader's first rank; a joining process has none
         self.is_final = False
@@ -192,9 +192,13 @@ class Run:
                 self._replica.snapshot()
         self.poll()
         if is_first_batch and self._comm and _restart.is_hocket_run():
-            if grown := _default_group.admit(self.first_ranks):
-                self._replace_group(grown)
-                self._stop("a rank has joined", after_join=True)
+            self._admit(self.first_ranks)
+
+    def _admit(self, max_ranks: int) -> None:
+        """A collective. Does not return if a process has waited to join."""
+        if grown := _default_group.admit(max_ranks):
+            self._replace_group(grown)
+            self._stop("a rank has joined", after_join=True)
 
     def end_step(self, step: int) -> None:
         """Call it when the optimizer, the scheduler and the counter have all advanced."""
@@ -310,13 +314,17 @@ class Run:
             assert self._comm
             with contextlib.suppress(*_FAILURES):
                 leaves = self._notice.exit is not None
-                views = self._comm.all_gather_object((leaves, has_advanced, self.ranks))
+                views = self._comm.all_gather_object(
+                    (leaves, has_advanced, self.ranks, self.first_ranks)
+                )
                 if leaves:
                     _leaving.leave()
                     return
                 if not any(view[0] for view in views):
+                    self._has_begun = False  # its steps are saved
+                    self._admit(max(len(views), *(view[3] for view in views)))
                     # The same ranks would fail at the same step again.
-                    if any(advanced or ranks != len(views) for _, advanced, ranks in views):
+                    if any(advanced or ranks != len(views) for _, advanced, ranks, _ in views):
                         _restart.at_exit(self._comm)
                     return
                 self._comm.barrier()  # fails, since they have left
