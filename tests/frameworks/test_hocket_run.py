@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Trainers under `hocket run`, on emulated hosts that share no folder. Needs root."""
 
+import json
 import os
 import re
 import signal
@@ -11,9 +12,10 @@ import pytest
 import testbed
 import torch
 import trainer_job
-from job import Job, emulated, wait_until
+from job import Job, emulated, run, wait_until
 
 LIMIT_S = 300
+HOCKET = Path(os.environ["HOCKET_LIBRARY"]).parent / "bin/hocket"
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -22,8 +24,7 @@ def hosts():
 
 
 def start(job, host, framework, options, **variables):
-    hocket = Path(os.environ["HOCKET_LIBRARY"]).parent / "bin/hocket"
-    command = [hocket, "run", "-n", "1", "--min-ranks", "1", *options.split(), "--"]
+    command = [HOCKET, "run", "-n", "1", "--min-ranks", "1", *options.split(), "--"]
     (folder := job.folder / f"host{host}").mkdir(exist_ok=True)
     command += ["sh", "-c", 'cd "$0" && exec "$@"', folder, sys.executable, trainer_job.__file__]
     return job.start([*command, framework, "output", "slow"], variables, emulated(host))
@@ -45,8 +46,11 @@ def test_rank_0_is_lost_a_host_joins_and_all_stop(framework):
     with Job({"HOCKET_REPLACE": "gloo", "OMP_NUM_THREADS": 1, "HOCKET_RUN": "a"}) as job:
         gate = job.folder / "gate"  # on two ranks, step 5 waits for the new host
         faults = {"FAULT": "0,backward,3,SIGKILL,3", "GATE": gate}
+        job.variables["HOCKET_FLIGHT_RECORDER"] = job.folder
         lost, *others = begin(job, [0, 1, 2], framework, **faults)
         wait_until(lambda: "on 2 ranks" in others[0].output, timeout_s=LIMIT_S)
+        listed = run([HOCKET, "why", "--list", "--json"], job.variables, split_errors=True).stdout
+        assert [known["state"] for known in json.loads(listed)["jobs"]] == ["running"]
         others.append(start(job, 3, framework, f"--join {testbed.address(1)}:29500", GATE=gate))
         wait_until(lambda: "waiting to join" in others[2].output, timeout_s=LIMIT_S)
         gate.touch()

@@ -16,14 +16,14 @@ import sys
 from datetime import timedelta
 from pathlib import Path
 
-from ... import _bootstrap, _errors, _handle, _values
+from ... import _bootstrap, _errors, _handle, _values, _variables
 from ..._comm import Comm
 from ..._library import library
 from ._refusal import say
 
 FAILURES = (_errors.PeerLost, _errors.Timeout, _errors.Aborted)
 _RESTARTED = "_HOCKET_RESTARTED_PID"  # which exec keeps, and a child does not have
-_BOOTSTRAP_SECONDS = 300.0  # one rank's exit handlers may upload its logs
+_INIT_TIMEOUT = "300s"  # one rank's exit handlers may upload its logs
 _set_up_comms: list[Comm] = []
 _FIRST_FOLDER = os.readlink("/proc/self/cwd")  # getcwd() fails in a deleted one
 
@@ -92,9 +92,12 @@ def at_exit(comm: Comm) -> None:
 
 def begin_set_up() -> None:
     if os.environ.pop(_RESTARTED, "") == str(os.getpid()):
-        seconds = None if _values.getenv("HOCKET_INIT_TIMEOUT") else _BOOTSTRAP_SECONDS
+        # The tools would show this communicator as another job.
+        variables = dict.fromkeys(("HOCKET_FLIGHT_RECORDER", "HOCKET_STATS", "HOCKET_TRACE"), "off")
+        variables["HOCKET_INIT_TIMEOUT"] = _values.getenv("HOCKET_INIT_TIMEOUT") or _INIT_TIMEOUT
+        create = _variables.overriding(variables)(library().free.hk_comm_create_env)
         try:
-            _set_up_comms.append(_bootstrap.init(init_timeout=seconds))
+            _set_up_comms.append(Comm(_bootstrap.meet(lambda at: create(at, None))))
         except _errors.Error as error:  # `import torch` would reduce it to a warning
             raise SystemExit(f"hocket: the restart has failed: {error}") from None
 
