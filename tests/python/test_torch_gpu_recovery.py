@@ -103,13 +103,13 @@ def test_fault_tolerant(tmp_path: Path, fused: bool) -> None:
 @pytest.mark.skipif(gpu_device.device_type() != "cuda", reason="the trainers need a GPU")
 @pytest.mark.parametrize("framework", ["transformers", "lightning.pytorch"])
 def test_checkpoint_on_failure(tmp_path: Path, framework: str) -> None:
-    """Rank 2 dies in a backward pass, and `hocket run` restarts the others."""
+    """Rank 0 dies in a backward pass, and `hocket run` restarts the others."""
     # An import could initialize CUDA before later forks.
     if not importlib.util.find_spec(package := framework.partition(".")[0]):
         pytest.skip(f"{package} is not installed")
     launcher = [ranks.hocket_command(), "run", "-n", "3", "--min-ranks", "2", "--bind", "none"]
     with Job({"HOCKET_REPLACE": "gloo", "GLOO_SOCKET_IFNAME": "lo"}) as job:
-        for name, fault in ("calm", ""), ("disturbed", "2,backward,3,SIGKILL,3"):
+        for name, fault in ("calm", ""), ("disturbed", "0,backward,3,SIGKILL,3"):
             script = [sys.executable, TRAINER_JOB, framework, tmp_path / name, "cuda"]
             job.start([*launcher, "--", *script], {"FAULT": fault})
         assert job.wait(300) == [0, 0]

@@ -25,6 +25,7 @@ FAILURES = (_errors.PeerLost, _errors.Timeout, _errors.Aborted)
 _RESTARTED = "_HOCKET_RESTARTED_PID"  # which exec keeps, and a child does not have
 _INIT_TIMEOUT = "300s"  # one rank's exit handlers may upload its logs
 _set_up_comms: list[Comm] = []
+carried: dict[str, str] = {}  # variables for this and all later restarts
 _FIRST_FOLDER = os.readlink("/proc/self/cwd")  # getcwd() fails in a deleted one
 
 
@@ -65,6 +66,7 @@ def at_exit(comm: Comm) -> None:
     host, port, own_port = comm.broadcast_object(None if comm.rank else _endpoint(comm))
     hosts = [library().hold.hk_tool_host_of(comm._handle.at, r) for r in range(comm.ranks)]
     variables = dict(word.partition("=")[::2] for word in _own_words("environ"))
+    variables.update(carried)
     variables.pop("HOCKET_JOIN", None)
     for names, value in (
         ("RANK HOCKET_RANK", comm.rank),

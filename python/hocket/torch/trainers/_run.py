@@ -34,6 +34,7 @@ from ._refusal import reject, reject_sharding, say
 from ._regrouping import Regrouping
 
 _EXIT_CODE = os.EX_TEMPFAIL
+_GENERATORS_RANK = "_HOCKET_GENERATORS_RANK"  # in their file's name: a restart renumbers ranks
 _FAILURES = _restart.FAILURES
 _MAX_BUFFER_ELEMENTS = 1 << 16  # of running statistics, which a forward pass changes
 _HISTORY_BYTES = 1 << 13  # more than the library needs
@@ -124,6 +125,7 @@ class Run:
         """A collective, which finds the checkpoint to resume. A joining process does not return."""
         if _default_group.must_join():
             say("waiting to join the job")
+            _restart.carried[_GENERATORS_RANK] = "none"
             _default_group.join()
             self._comm = _default_comm()
             self._stop("this rank has joined", after_join=True)
@@ -375,9 +377,10 @@ class Run:
             state.update({k: v.tolist() for k, v in state.items() if hasattr(v, "tolist")})
         file = self.record.folder / f"random-{self.rank}.pt"
         _record.write_whole(file, lambda path: torch.save((step, saved), path))
+        _restart.carried[_GENERATORS_RANK] = str(self.rank)
 
     def _load_generators(self) -> None:
-        file = self.record.folder / f"random-{self.rank}.pt"
+        file = self.record.folder / f"random-{os.environ.get(_GENERATORS_RANK, self.rank)}.pt"
         if self.resumed and file.exists():
             step, generators = torch.load(file, weights_only=True)
             if step == self.step:
