@@ -185,11 +185,10 @@ class WatchKernel final : public c10::OperatorKernel {
     }
 
     // Returns the key of its ordinal, or 0.
-    uint64_t number_pair(WatchedBackend &backend, hk_flight_signature &call) const
+    uint64_t number_pair(WatchedBackend &backend, size_t peer, hk_flight_signature &call) const
     {
         backend.has_any_source |= !peer_;
-        const uint64_t key = uint64_t(call.tag) << 32 | uint32_t(call.peer) << 2 |
-                             is_receive_ << 1 | 1;
+        const uint64_t key = uint64_t(call.tag) << 32 | peer << 2 | is_receive_ << 1 | 1;
         const bool is_full = backend.ordinals.size() == max_ordinals;
         if ((is_receive_ && backend.has_any_source) || (is_full && !backend.ordinals.contains(key)))
             return 0;
@@ -229,7 +228,7 @@ class WatchKernel final : public c10::OperatorKernel {
         if (data.size() == 1 && !is_barrier_) write_shape(data[0].toTensor(), shape);
         const std::lock_guard backend_lock(backend->mutex);
         if (!backend->comm) return {};
-        if (tag_) ordinal_key = number_pair(*backend, call);
+        if (tag_) ordinal_key = number_pair(*backend, peer, call);
         return {backend, {hk_tool_watch_call(backend->comm, call, site, shape.data())}};
     }
 
