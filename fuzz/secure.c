@@ -25,8 +25,9 @@ static void exchange(const uint8_t *data, size_t size)
     MUST(hki_noise_hear(&listener, key, sent));
     MUST(hki_noise_answer(&listener, other, one, answered, &theirs));
     MUST(!hki_noise_admit(&theirs, three));
-    hki_noise copy = dialer;
-    MUST(!hki_noise_finish(&copy, two, answer, proof, &ours));
+    hki_noise misled;
+    hki_noise_dial(&misled, key, secret, one, sent);
+    MUST(!hki_noise_finish(&misled, two, answer, proof, &ours));
     MUST(hki_noise_finish(&dialer, answered, answer, proof, &ours));
     MUST(!memcmp(answer, one, sizeof answer) && hki_noise_admit(&theirs, proof));
 }

@@ -148,6 +148,7 @@ static void guess(void)
         hki_noise noise;
         const int fd = dial();
         hki_noise_dial(&noise, key, secret, hello, one);
+        hki_noise_end(&noise);
         MUST(!hki_write_full(fd, one, sizeof one, soon()));
         MUST(hki_read_full(fd, &byte, 1, soon())); /* no answer */
         hki_close(fd);
@@ -237,6 +238,7 @@ static bool prove(passage *a)
     bool in = r == HKI_READ_MORE && hki_sock_read(fd[0], a->wire + ONE, TWO) == TWO;
     if (a->change >= ONE && a->change < ONE + TWO) a->wire[a->change] ^= 1;
     in = in && hki_noise_finish(&noise, a->wire + ONE, answer, a->wire + ONE + TWO, &keys);
+    hki_noise_end(&noise);
     if (a->change >= ONE + TWO && a->change < SENT) a->wire[a->change] ^= 1;
     if (in) r = carry(a, fd[0], &host, &proof, ONE + TWO, SENT);
     close_root(&host, fd);

@@ -63,6 +63,7 @@ static size_t ask(uint32_t channel, uint32_t calls, uint64_t token, const uint8_
                                 .uid = w.trace_request,
                                 .key = key ? w.job->name : 0},
                    hello);
+    hki_noise_end(&w.noise);
     if (key) hki_noise_dial(&w.noise, key, (uint8_t[HKI_KEY]){9}, hello, one);
     const int fd = hki_tcp_dial("127.0.0.1", w.end->port);
     assert_int_equal(

@@ -95,28 +95,32 @@ void hki_hmac_sha256(uint8_t hash[HKI_KEY], const void *text, size_t n, const ui
     leave();
 }
 
-void hki_x25519_public(uint8_t public[HKI_KEY], const uint8_t secret[HKI_KEY])
+hki_x25519 *hki_x25519_new(uint8_t public[HKI_KEY], const uint8_t secret[HKI_KEY])
 {
-    void *own = enter() ? ssl.secret_key(X25519, NULL, secret, HKI_KEY) : NULL;
+    hki_x25519 *own = enter() ? ssl.secret_key(X25519, NULL, secret, HKI_KEY) : NULL;
     if (!own || ssl.get_public(own, public, &(size_t){HKI_KEY}) != 1) hki_random(public, HKI_KEY);
-    ssl.key_free(own);
     leave();
+    return own;
 }
 
-bool hki_x25519(uint8_t shared[HKI_KEY], const uint8_t secret[HKI_KEY],
-                const uint8_t public[HKI_KEY])
+bool hki_x25519_derive(hki_x25519 *own, uint8_t shared[HKI_KEY], const uint8_t public[HKI_KEY])
 {
-    void *own = enter() ? ssl.secret_key(X25519, NULL, secret, HKI_KEY) : NULL;
-    void *peer = own ? ssl.public_key(X25519, NULL, public, HKI_KEY) : NULL;
+    void *peer = enter() && own ? ssl.public_key(X25519, NULL, public, HKI_KEY) : NULL;
     void *exchange = peer ? ssl.exchange_new(own, NULL) : NULL;
     const bool ok = exchange && ssl.exchange_begin(exchange) == 1 &&
                     ssl.exchange_peer(exchange, peer) == 1 &&
                     ssl.exchange(exchange, shared, &(size_t){HKI_KEY}) == 1;
     ssl.exchange_free(exchange);
     ssl.key_free(peer);
-    ssl.key_free(own);
     leave();
     return ok;
+}
+
+void hki_x25519_free(hki_x25519 *own)
+{
+    if (!own) return;
+    if (enter()) ssl.key_free(own);
+    leave();
 }
 
 /* ---- Ciphers */
@@ -154,13 +158,18 @@ static bool update(hki_aead *aead, uint8_t **out, const void *in, size_t n)
     return true;
 }
 
-static bool begin(hki_aead *aead, const uint8_t nonce[HKI_NONCE], struct iovec data)
+bool hki_aead_set_nonce(hki_aead *aead, const uint8_t nonce[HKI_NONCE])
 {
-    return aead && ssl.begin(aead, NULL, NULL, NULL, nonce, -1) &&
+    return aead && ssl.begin(aead, NULL, NULL, NULL, nonce, -1);
+}
+
+static bool begin(hki_aead *aead, const uint8_t *nonce, struct iovec data)
+{
+    return aead && (!nonce || hki_aead_set_nonce(aead, nonce)) &&
            update(aead, &(uint8_t *){NULL}, data.iov_base, data.iov_len);
 }
 
-bool hki_aead_encrypt(hki_aead *aead, const uint8_t nonce[HKI_NONCE], struct iovec data,
+bool hki_aead_encrypt(hki_aead *aead, const uint8_t *nonce, struct iovec data,
                       const struct iovec text[2], uint8_t *out)
 {
     uint8_t *tag = out + text[0].iov_len + text[1].iov_len;
@@ -169,7 +178,7 @@ bool hki_aead_encrypt(hki_aead *aead, const uint8_t nonce[HKI_NONCE], struct iov
            ssl.control(aead, GET_TAG, HKI_TAG, tag) == 1;
 }
 
-bool hki_aead_decrypt(hki_aead *aead, const uint8_t nonce[HKI_NONCE], struct iovec data,
+bool hki_aead_decrypt(hki_aead *aead, const uint8_t *nonce, struct iovec data,
                       const uint8_t *in, size_t n, uint8_t *out)
 {
     uint8_t none, *at = n ? out : &none;
@@ -242,8 +251,10 @@ static void load(void)
         if (!aead) ciphers &= ~(1u << cipher);
         hki_aead_free(aead);
     }
-    if (ciphers & 1u << HKI_CHACHA && hki_x25519((uint8_t[HKI_KEY]){0}, key, key))
+    hki_x25519 *own = hki_x25519_new((uint8_t[HKI_KEY]){0}, key);
+    if (ciphers & 1u << HKI_CHACHA && hki_x25519_derive(own, (uint8_t[HKI_KEY]){0}, key))
         usable_ciphers = ciphers;
+    hki_x25519_free(own);
 }
 
 uint32_t hki_crypto_load(void)

@@ -85,7 +85,10 @@ static void a_change_is_refused_and_leaves_no_text(void **state)
 static void a_public_key_of_low_order_is_refused(void **state)
 {
     needs_crypto();
-    assert_false(hki_x25519(out, (uint8_t[HKI_KEY]){7}, (uint8_t[HKI_KEY]){0}));
+    hki_x25519 *own = hki_x25519_new(out, (uint8_t[HKI_KEY]){7});
+    assert_true(hki_x25519_derive(own, out, (uint8_t[HKI_KEY]){9}));
+    assert_false(hki_x25519_derive(own, out, (uint8_t[HKI_KEY]){0}));
+    hki_x25519_free(own);
 }
 
 static void a_connection_outlives_the_cleanup(void **state)
@@ -109,7 +112,7 @@ static void a_connection_outlives_the_cleanup(void **state)
         MUST(hki_aead_decrypt(receiver, nonce, none, sealed, MOST, out));
         hki_aead_free(sender);
         hki_hmac_sha256(out, text, 8, key);
-        MUST(!hki_aead_new(cipher, key, true) && !hki_x25519(out, key, (uint8_t[HKI_KEY]){9}));
+        MUST(!hki_aead_new(cipher, key, true) && !hki_x25519_new(out, key));
         _exit(0);
     }
 }

@@ -89,8 +89,7 @@ void hki_noise_mix_key(hki_noise *s, const uint8_t key[HKI_KEY])
 
 void hki_noise_make(hki_noise *s, const uint8_t secret[HKI_KEY])
 {
-    memcpy(s->secret, secret, HKI_KEY);
-    hki_x25519_public(s->own, s->secret);
+    s->secret = hki_x25519_new(s->own, secret);
 }
 
 void hki_noise_mix_public(hki_noise *s, const uint8_t public[HKI_KEY])
@@ -102,10 +101,11 @@ void hki_noise_mix_public(hki_noise *s, const uint8_t public[HKI_KEY])
 bool hki_noise_mix_shared(hki_noise *s)
 {
     uint8_t shared[HKI_KEY];
-    const bool good = hki_x25519(shared, s->secret, s->theirs);
+    const bool good = hki_x25519_derive(s->secret, shared, s->theirs);
     if (good) mix_chain(s, shared);
     explicit_bzero(shared, sizeof shared);
-    explicit_bzero(s->secret, HKI_KEY);
+    hki_x25519_free(s->secret);
+    s->secret = NULL;
     return good;
 }
 
@@ -185,6 +185,12 @@ bool hki_noise_finish(hki_noise *s, const uint8_t two[HKI_NOISE_2],
     hki_noise_split(s, keys->out, keys->in);
     hki_noise_encrypt(keys->out, 0, (struct iovec){0}, NULL, 0, three);
     return true;
+}
+
+void hki_noise_end(hki_noise *s)
+{
+    hki_x25519_free(s->secret);
+    explicit_bzero(s, sizeof *s);
 }
 
 bool hki_noise_admit(const hki_noise_keys *keys, const uint8_t three[HKI_NOISE_3])

@@ -25,7 +25,8 @@
 typedef struct hki_noise {
     uint8_t hash[HKI_KEY], chain[HKI_KEY], key[HKI_KEY];    /* h, ck, k */
     uint64_t nonce;                                         /* n */
-    uint8_t secret[HKI_KEY], own[HKI_KEY], theirs[HKI_KEY]; /* e with its secret half, re */
+    uint8_t own[HKI_KEY], theirs[HKI_KEY];                  /* e, re */
+    hki_x25519 *secret; /* that of e, until the shared secret is derived */
 } hki_noise;
 
 /* For each direction of a connection. */
@@ -44,6 +45,8 @@ bool hki_noise_answer(hki_noise *, const uint8_t secret[HKI_KEY],
 bool hki_noise_finish(hki_noise *, const uint8_t two[HKI_NOISE_2], uint8_t answer[HKI_NOISE_ANSWER],
                       uint8_t three[HKI_NOISE_3], hki_noise_keys *);
 bool hki_noise_admit(const hki_noise_keys *, const uint8_t three[HKI_NOISE_3]);
+/* Wipes the state. It must follow a hki_noise_dial that no hki_noise_finish has followed. */
+void hki_noise_end(hki_noise *);
 
 /* ---- Its steps, for the test against published vectors. Texts have at most 64 bytes. */
 void hki_noise_begin(hki_noise *, const uint8_t *prologue, size_t n);

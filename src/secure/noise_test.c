@@ -104,8 +104,10 @@ static int exchange(sides *s, int change, uint8_t mask, const uint8_t theirs[HKI
     if (change >= 0 && change < ONE) one[change] ^= mask;
     fresh(secret);
     if (!hki_noise_hear(&s->listener, theirs, one) ||
-        !hki_noise_answer(&s->listener, secret, answer, two, &s->theirs))
+        !hki_noise_answer(&s->listener, secret, answer, two, &s->theirs)) {
+        hki_noise_end(&s->dialer);
         return 0;
+    }
     if (change >= ONE && change < ONE + TWO) s->wire[change] ^= mask;
     if (!hki_noise_finish(&s->dialer, two, got, three, &s->ours)) return 0;
     assert_memory_equal(got, answer, sizeof got);

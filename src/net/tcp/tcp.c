@@ -145,7 +145,9 @@ void hki_tcp_sweep(hki_tcp *t, uint64_t now)
             l->state = HKI_CLOSED;
         }
         if (!l->out || !l->comm || l->state == HKI_UP || l->state == HKI_CLOSED) continue;
-        if (is_overdue(l, now)) move(l); /* the answer may have come while this rank computed */
+        if (now < l->yields_until_us) continue;
+        /* The answer may have come while this rank computed. */
+        if (l->fd >= 0 && (is_overdue(l, now) || is_unanswered(l, now))) move(l);
         if (l->state == HKI_UP || l->state == HKI_CLOSED) continue;
         if (is_unanswered(l, now)) hki_link_notify(l, HKI_LINK_UNANSWERED);
         if (is_overdue(l, now)) {

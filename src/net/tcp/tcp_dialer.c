@@ -38,8 +38,8 @@ void hki_dialer_cancel(hki_dialer *c)
     hki_dialer_slot *slot = c->slot;
     c->slot = NULL;
     if (!slot) return;
+    hki_noise_end(&slot->noise);
     if (slot->has_own_mapping) return hki_unmap_keys(slot, sizeof *slot);
-    explicit_bzero(&slot->noise, sizeof slot->noise);
     atomic_store(&slot->is_used, false);
 }
 

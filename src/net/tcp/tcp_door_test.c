@@ -119,6 +119,7 @@ static bool try(greeting *a, const uint8_t key[HKI_KEY])
     if (a->most <= HKI_NOISE_1) shutdown(fd, SHUT_WR);
     bool in = hear(fd, two, sizeof two) &&
               hki_noise_finish(&noise, two, version, a->wire + HKI_NOISE_1, &keys);
+    hki_noise_end(&noise);
     if (a->job_ends) w.end->jobs = NULL;
     if (a->change >= HKI_NOISE_1 && a->change < SENT) a->wire[a->change] ^= 1;
     if (in && a->most > HKI_NOISE_1) say(fd, a->wire + HKI_NOISE_1, a->most - HKI_NOISE_1);

@@ -68,24 +68,28 @@ void hki_tcp_starved(hki_tcp_comm *c)
     c->starved_us = now;
 }
 
+hki_link *hki_link_alloc(hki_tcp *t)
+{
+    hki_link *l = hki_alloc_unset(sizeof *l + HKI_INBOX);
+    if (!l) return NULL;
+    *l = (hki_link){.next = t->links, .tcp = t, .fd = -1, .depth = HKI_READ_AHEAD};
+    l->inbox = l->own_inbox;
+    l->since_us = hki_now_us();
+    return t->links = l;
+}
+
 hki_link *hki_link_new(hki_tcp *t, int fd)
 {
     HKI_ASSERT(fd >= 0);
-    hki_link *l = hki_alloc(sizeof *l);
+    hki_link *l = hki_link_alloc(t);
     if (!l) return NULL;
-    l->tcp = t;
-    l->fd = fd;
-    l->inbox = l->own_inbox;
-    l->state = HKI_GREETING;
-    l->since_us = hki_now_us();
-    l->depth = HKI_READ_AHEAD;
-    l->want_in = true;
-    if (hki_epoll_add(t->epoll, fd, l->want_in, l->want_out, (uint64_t)(uintptr_t)l)) {
-        hki_free(l);
+    if (hki_epoll_add(t->epoll, fd, true, false, (uint64_t)(uintptr_t)l)) {
+        hki_link_free(l);
         return NULL;
     }
-    l->next = t->links;
-    t->links = l;
+    l->fd = fd;
+    l->state = HKI_GREETING;
+    l->want_in = true;
     return l;
 }
 

@@ -76,6 +76,7 @@ struct hki_link {
     bool may_have_ended;           /* set by each sweep, so that the next write checks first */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
+    uint64_t yields_until_us;      /* out: the peer is dialing it, see hki_shared_on_hello */
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
     uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
     uint32_t arrived;              /* messages on its earlier sockets */
@@ -88,8 +89,7 @@ struct hki_link {
     uint8_t reply[HKI_HELLO];      /* out: to the hello */
     size_t reply_bytes;
     /* Bytes read and not understood yet. */
-    uint8_t own_inbox[HKI_INBOX];
-    uint8_t *inbox;                  /* that one, or a larger one of hki_reopen_drain */
+    uint8_t *inbox;                  /* own_inbox, or a larger one of hki_reopen_drain */
     size_t inbox_first, inbox_bytes; /* where they begin, and how many there are */
     bool crowded;                    /* small messages come one behind the other */
     /* Slots for messages read ahead, ahead_room each. */
@@ -121,6 +121,7 @@ struct hki_link {
     hki_group_address group; /* of the last one that came */
 
     hki_tcp_sample sample; /* the control plane's last one of this socket */
+    uint8_t own_inbox[];   /* HKI_INBOX bytes, whose pages are touched on first use */
 };
 
 static inline bool hki_link_writable(const hki_link *l) { return l->state != HKI_CLOSED; }
@@ -170,6 +171,8 @@ static inline uint8_t **hki_link_compressed(const hki_link *l, hki_tcp_comm *c)
 
 /* ---- tcp_link.c */
 void hki_link_notify(hki_link *, hki_link_event);
+/* Returns a link without a socket, or NULL. */
+hki_link *hki_link_alloc(hki_tcp *);
 /* Watches fd, which is the link's from here on. NULL without memory or if it cannot be watched: fd
  * is still the caller's. */
 hki_link *hki_link_new(hki_tcp *, int fd);

@@ -3,6 +3,7 @@
 #include "net/tcp/tcp_address.h"
 
 #include "net/tcp/tcp_reverse.h"
+#include "net/tcp/tcp_shared.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -66,11 +67,8 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
     HKI_ASSERT(peer < c->shape.ranks && channel <= hki_tcp_workers(c) && index < HKI_LINK_INDEXES);
     hki_link **at = &c->out[hki_tcp_at(c, channel, peer, index)];
     if (*at) return *at;
-    hki_link *l = hki_alloc(sizeof *l);
+    hki_link *l = hki_link_alloc(c->tcp);
     if (!l) return NULL;
-    l->tcp = c->tcp;
-    l->fd = -1;
-    l->inbox = l->own_inbox;
     l->out = true;
     l->dialer = (hki_dialer){.connect_us = HKI_CONNECT_US, .answer_us = ANSWER_US};
     l->created_us = hki_now_us();
@@ -84,15 +82,13 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
                            .key = c->job ? c->job->name : 0,
                            .channel = channel,
                            .index = index};
-    l->next = c->tcp->links;
-    c->tcp->links = l;
     if (!hki_link_attach(l, c)) {
         hki_link_free(l);
         *at = NULL;
         return *at;
     }
     dial_known(l);
-    hki_tcp_dial_next(l);
+    if (!l->is_shared || !hki_shared_yield(l)) hki_tcp_dial_next(l);
     return l;
 }
 

@@ -112,6 +112,7 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
             return HKI_NOT_YET;
         }
         p->reserved[o->peers[i]] = l;
+        if (!l->q_used) l->q_first = 0; /* that slot is in the cache */
         if (!lent) places->at[i] = hki_link_next_payload(l);
     }
     places->n = places->cached = lent ? 0 : o->n;

@@ -21,10 +21,22 @@ static void next_key(const hki_seal *s, hki_seal_direction *d)
     d->aead = hki_aead_new(s->cipher, d->key, d == &s->out);
 }
 
-static void next_nonce(const hki_seal *s, hki_seal_direction *d, uint8_t nonce[HKI_NONCE])
+/* Called early, while nothing waits for it: after a write, and when a read finds nothing. */
+static bool set_nonce(const hki_seal *s, hki_seal_direction *d)
 {
+    uint8_t nonce[HKI_NONCE];
+    if (d->has_nonce) return true;
     if (HKI_UNLIKELY(d->records % HKI_RECORDS_PER_KEY == 0) && d->records) next_key(s, d);
     hki_noise_count(d->records++, nonce);
+    return d->has_nonce = hki_aead_set_nonce(d->aead, nonce);
+}
+
+/* Returns whether the cipher has a nonce that no record has used. */
+static bool take_nonce(const hki_seal *s, hki_seal_direction *d)
+{
+    const bool is_set = set_nonce(s, d);
+    d->has_nonce = false;
+    return is_set;
 }
 
 /* The program's LeakSanitizer would miss the pointers to the contexts in mapped memory. */
@@ -71,7 +83,10 @@ void hki_seal_free(hki_seal *s)
     hki_aead_free(s->out.aead);
     hki_aead_free(s->in.aead);
     if (remove_leak_roots) remove_leak_roots(s, sizeof *s);
-    hki_unmap_keys(s, mapping_bytes(s->max_text_bytes));
+    const size_t bytes = mapping_bytes(s->max_text_bytes);
+    /* A small seal's buffers have held the job's key. Wiping a link's would fault them in. */
+    explicit_bzero(s, s->max_text_bytes == TEXT ? sizeof *s : bytes);
+    hki_unmap(s, bytes);
 }
 
 bool hki_seal_unsent(const hki_seal *s) { return s->out.from < s->out.to; }
@@ -90,10 +105,10 @@ static bool append_record(hki_seal *s, const void *a, size_t an, const void *b, 
 {
     hki_seal_direction *d = &s->out;
     const struct iovec text[2] = {{(void *)a, an}, {(void *)b, bn}};
-    uint8_t nonce[HKI_NONCE], *record = d->buffer + d->to;
+    uint8_t *record = d->buffer + d->to;
     hki_put32(record, (uint32_t)(an + bn));
-    next_nonce(s, d, nonce);
-    if (!hki_aead_encrypt(d->aead, nonce, (struct iovec){record, LENGTH}, text, record + LENGTH))
+    if (!take_nonce(s, d) ||
+        !hki_aead_encrypt(d->aead, NULL, (struct iovec){record, LENGTH}, text, record + LENGTH))
         return false;
     d->to += LENGTH + an + bn + HKI_TAG;
     return true;
@@ -117,6 +132,7 @@ ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const voi
     if (!append_record(s, a, first, b, second)) return -EIO;
     const ssize_t r = hki_sock_write(fd, d->buffer, d->to); /* what remains is sent later */
     d->from = r < 0 ? d->to : (size_t)r;
+    set_nonce(s, d);
     /* After an error, a reopened link sends these bytes. */
     return r < 0 ? r : (ssize_t)(header + first + second);
 }
@@ -165,15 +181,15 @@ ssize_t hki_seal_read(hki_seal *s, int fd, void *bytes, size_t n)
 {
     hki_seal_direction *d = &s->in;
     if (s->text == s->text_end) {
-        uint8_t nonce[HKI_NONCE];
         const ssize_t r = receive(s, fd);
+        if (!r) set_nonce(s, d);
         if (r <= 0) return r;
         uint8_t *record = d->buffer + d->from, *sealed = record + LENGTH;
         const size_t text = hki_get32(record);
         uint8_t *to = text <= n ? bytes
                                 : sealed; /* at once to where it belongs, if all of it does */
-        next_nonce(s, d, nonce);
-        if (!hki_aead_decrypt(d->aead, nonce, (struct iovec){record, LENGTH}, sealed, text, to))
+        if (!take_nonce(s, d) ||
+            !hki_aead_decrypt(d->aead, NULL, (struct iovec){record, LENGTH}, sealed, text, to))
             return -EBADMSG;
         d->from += LENGTH + text + HKI_TAG;
         if (to == bytes) return (ssize_t)text;

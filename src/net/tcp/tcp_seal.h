@@ -31,6 +31,7 @@
 typedef struct hki_seal_direction {
     uint8_t key[HKI_KEY];
     uint64_t records;
+    bool has_nonce; /* the cipher is set up for the next record */
     hki_aead *aead;
     size_t from, to; /* bytes of the buffer: sealed ones that wait */
     uint8_t *buffer;

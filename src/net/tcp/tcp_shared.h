@@ -10,8 +10,8 @@
  * Small means up to 8 KiB. Larger messages open a link for each channel and direction.
  *
  * It is channel 4 in a hello, and takes messages of channels 0 to 3 that have up to 8320 bytes.
- * A sender has 16 credits. If both ranks dial it at once, the lower one replies "wrong
- * destination", unless its own handshake is unfinished. */
+ * A sender has 16 credits. If both ranks dial it at once, one of them yields to the other's
+ * handshake. If it is too late for that, the lower one replies "wrong destination". */
 #ifndef HKI_TCP_SHARED_H
 #define HKI_TCP_SHARED_H
 
@@ -30,6 +30,10 @@ static inline hki_link *hki_shared_link(const hki_tcp_comm *c, uint32_t peer)
 /* Returns the shared link for a small message, or NULL if it should take its channel's link `own`,
  * which may not exist yet. */
 hki_link *hki_shared_route(hki_tcp_comm *, uint32_t peer, const hki_link *own);
+/* Delays the dial of a shared link if the peer has begun a handshake for it. Returns whether. */
+bool hki_shared_yield(hki_link *);
+/* Abandons this rank's dial, if it should yield to the handshake that began with this hello. */
+void hki_shared_on_hello(const hki_tcp *, const hki_hello *);
 /* Takes a credit for an outgoing DATA frame, and completes its header. */
 void hki_shared_prepare(hki_link *, hki_frame *, uint32_t channel);
 /* Returns the credit of a message that was released. */
