@@ -100,5 +100,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         hki_hello_pack(&hellos[i], bytes);
         serve(bytes, HKI_HELLO + n, false);
     }
+    /* The same frames in a tunnel, which claims to be from another rank. */
+    static uint8_t tunneled[HKI_HELLO + HKI_FRAME_HEAD + sizeof bytes];
+    const hki_frame tunnel = {.kind = HKI_FRAME_TUNNEL, .bytes = HKI_HELLO + n, .seq = 3};
+    hki_hello_pack(&(hki_hello){.uid = COMM, .token = PROCESS, .from = 2, .channel = 1}, tunneled);
+    hki_frame_pack(&tunnel, tunneled + HKI_HELLO);
+    hki_hello_pack(&hellos[2], bytes);
+    memcpy(tunneled + HKI_HELLO + HKI_FRAME_HEAD, bytes, tunnel.bytes);
+    serve(tunneled, HKI_HELLO + HKI_FRAME_HEAD + tunnel.bytes, false);
     return 0;
 }

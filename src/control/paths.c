@@ -244,7 +244,7 @@ void hki_remote_sample_paths(hki_control *t, uint64_t now_us)
     if (!t->tcp.end.recorder || now_us < t->sampled_us + HKI_PATH_PERIOD_US) return;
     const uint64_t now_ns = hki_now_ns();
     for (hki_link *l = t->tcp.links; l; l = l->next)
-        if (is_monitored(l->comm, l->peer)) sample_link(t, l, now_us);
+        if (!l->carrier && is_monitored(l->comm, l->peer)) sample_link(t, l, now_us);
     bool has_stall = false;
     for (size_t i = 0; i < HK_FLIGHT_OWN_PATHS; i++) {
         hki_path_health *h = &t->paths[i];

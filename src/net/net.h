@@ -20,7 +20,7 @@
 #define HKI_DIAL_TEXT 304 /* bytes that explain why a rank cannot be connected to */
 #define HKI_BULK_CHANNEL 0 /* on high-latency links it is paced, and has the large collectives */
 #define HKI_OVERTAKING_CHANNEL 2 /* rarely used: see task/overtaking.h */
-#define HKI_WIRE_VERSION 7
+#define HKI_WIRE_VERSION 8
 #define HKI_SITE_BYTES 64
 #define HKI_SETUP_BYTES 64 /* of a message by which a transport sets up its connections */
 

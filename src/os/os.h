@@ -187,7 +187,7 @@ int hki_accept(int fd);
 bool hki_sock_has_ended(int fd); /* Returns whether a FIN or a reset has come, even behind input. */
 /* Bytes that the other host has not taken yet; it does so for a process that stands still, too. */
 size_t hki_tcp_unsent(int fd);
-bool hki_tcp_untransmitted(int fd); /* Returns whether any of them has yet to be sent once. */
+size_t hki_tcp_untransmitted(int fd); /* Returns how many of them have yet to be sent once. */
 void hki_tcp_probe(int fd); /* Sends keepalive probes after each idle second from now on. */
 void hki_sock_send_buffer(int fd, size_t bytes); /* as far as the system allows */
 /* Returns the smaller of the two buffer sizes that were set, as the kernel has granted it. */

@@ -289,10 +289,10 @@ size_t hki_tcp_unsent(int fd)
     return ioctl(fd, SIOCOUTQ, &n) || n < 0 ? 0 : (size_t)n;
 }
 
-bool hki_tcp_untransmitted(int fd)
+size_t hki_tcp_untransmitted(int fd)
 {
     int n = 0;
-    return !ioctl(fd, SIOCOUTQNSD, &n) && n > 0;
+    return ioctl(fd, SIOCOUTQNSD, &n) || n < 0 ? 0 : (size_t)n;
 }
 
 void hki_tcp_probe(int fd)

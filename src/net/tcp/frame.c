@@ -78,6 +78,7 @@ bool hki_frame_parse(const uint8_t i[HKI_FRAME_HEAD], size_t max_bytes, hki_fram
         (f->kind != HKI_FRAME_DATA || f->fragment > HKI_FRAGMENT_LAST || !f->bytes))
         return false;
     if (f->kind == HKI_FRAME_DATA) return f->bytes <= max_bytes;
+    if (f->kind == HKI_FRAME_TUNNEL) return f->bytes <= HKI_TUNNEL_BYTES;
     return f->kind > HKI_FRAME_DATA && f->kind < HKI_FRAME_SHARED &&
            f->bytes == hki_frame_payload_bytes(f->kind);
 }

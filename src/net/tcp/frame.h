@@ -55,6 +55,7 @@
  * - 13 CREDIT. Extra: how many messages of a shared connection were released, modulo 256.
  * - 14 SHARED. DATA on that connection. Bytes 4 to 7 hold length (2), channel (1) and that count
  *   (1).
+ * - 15 TUNNEL. Up to 16 KiB of another communicator's shared link (tcp_tunnel.h).
  *
  * Kinds 5 to 12 take control connections, except that RESET with extra 2 may take any.
  *
@@ -78,6 +79,7 @@
 
 #define HKI_FRAME_HEAD 64
 #define HKI_HELLO 64
+#define HKI_TUNNEL_BYTES 16384 /* of a TUNNEL frame's payload, at most */
 /* hki_hello.channel of a status query; `index` and `uid` are the numbers of hki_query. */
 #define HKI_QUERY_CHANNEL UINT32_MAX
 /* That of a reverse connection (tcp_reverse.h); `uid` is the token of the process that dials. */
@@ -97,7 +99,8 @@ typedef enum hki_frame_kind {
     HKI_FRAME_RESET,
     HKI_FRAME_GROUP,
     HKI_FRAME_CREDIT,
-    HKI_FRAME_SHARED /* only on the wire: a DATA frame that `is_shared` */
+    HKI_FRAME_SHARED, /* only on the wire: a DATA frame that `is_shared` */
+    HKI_FRAME_TUNNEL
 } hki_frame_kind;
 
 enum { HKI_ALIVE_REPLY, HKI_ALIVE_REQUEST, HKI_ALIVE_DEFERRED };            /* its `extra` */

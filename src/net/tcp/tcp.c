@@ -84,7 +84,7 @@ void hki_tcp_forked(hki_tcp *t)
     hki_door_close(t, true);
     hki_reverse_forked(t);
     for (const hki_link *l = t->links; l; l = l->next)
-        hki_close(l->fd);
+        if (!l->carrier) hki_close(l->fd);
 }
 
 /* ---- Progress */
@@ -198,7 +198,7 @@ static bool unsent(const hki_tcp_comm *c)
 {
     for (const hki_link *l = c->tcp->links; l; l = l->next)
         if (l->comm == c && (l->state == HKI_UP || l->state == HKI_GREETING) &&
-            (l->q_used || l->notes_bytes || (l->seal && hki_seal_unsent(l->seal))))
+            (l->q_used || l->notes_bytes || hki_link_has_queued(l, 0)))
             return true;
     return false;
 }
@@ -215,7 +215,6 @@ void hki_tcp_flush(hki_tcp_comm *c)
             }
 }
 
-/* Closing over unread bytes would reset a connection, and could discard the goodbye. */
 void hki_tcp_leave(hki_tcp_comm *c)
 {
     hki_tcp *t = c->tcp;
@@ -225,9 +224,8 @@ void hki_tcp_leave(hki_tcp_comm *c)
     if (*at) *at = c->next;
     for (hki_link *l = t->links, *next; l; l = next) {
         next = l->next;
-        if (l->comm != c) continue;
-        for (uint8_t junk[4096]; l->fd >= 0 && hki_sock_read(l->fd, junk, sizeof junk) > 0;) {
-        }
+        if (l->comm != c || hki_tunnel_outlive(l)) continue;
+        hki_link_discard_input(l);
         hki_link_free(l);
     }
     hki_reverse_prune(t);

@@ -151,10 +151,29 @@ void hki_tcp_flush(hki_tcp_comm *);
 /* Closes its connections. */
 void hki_tcp_leave(hki_tcp_comm *);
 
+/* Returns whether the process uses less than a quarter of its descriptors. */
+bool hki_tcp_has_spare_descriptors(void);
+/* Watches the listener, if there is a descriptor to keep back. */
+void hki_tcp_listen_on(hki_tcp *);
+/* No descriptor was left for a connection that this communicator needs. It waits: some may come
+ * free. */
+void hki_tcp_starved(hki_tcp_comm *);
+
 /* Implements hki_board_ops.explain_unconnected. */
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *, uint32_t peer, char text[HKI_DIAL_TEXT]);
 
 extern const hki_transport hki_transport_tcp;
+
+/* ---- The functions of hki_transport; the context is an hki_tcp_comm */
+hki_port *hki_tcp_port(void *, uint32_t channel);
+void hki_tcp_let_go(void *, bool keeps_p2p);
+/* Implements hki_port_ops.drop. */
+void hki_tcp_drop(hki_tcp_comm *, uint32_t channel, uint32_t peer);
+/* Returns whether the peer's host lacks bytes of a link that is up. */
+bool hki_link_is_unacknowledged(const hki_link *);
+bool hki_tcp_undelivered(void *, uint32_t rank);
+bool hki_tcp_dropped(void *, uint32_t rank);
+bool hki_tcp_receiving(void *, uint32_t rank);
 
 static inline hki_remote_process *hki_tcp_process(const hki_tcp_comm *c, uint32_t peer)
 {

@@ -19,7 +19,7 @@ static bool any_data_link(const hki_tcp_comm *c, uint32_t rank, bool (*holds)(co
 
 bool hki_link_is_unacknowledged(const hki_link *l)
 {
-    return l->q_used || (l->seal && hki_seal_unsent(l->seal)) || hki_tcp_unsent(l->fd);
+    return l->q_used || hki_link_has_queued(l, hki_tcp_unsent(l->fd));
 }
 
 /* Until a link has reopened, its peer may not know that a message is missing. */

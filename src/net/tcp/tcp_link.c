@@ -11,8 +11,6 @@
 
 #include <errno.h>
 
-/* Links that wait for their communicator to come into being. */
-#define PARKED 1024
 /* A small message, and a sign of the next one. Copying it costs less than a second read. */
 #define FIRST (2 * HKI_FRAME_HEAD + HKI_SHARED_BYTES)
 #define JOINED 32768 /* bytes of small messages that leave by one write */
@@ -74,6 +72,8 @@ hki_link *hki_link_alloc(hki_tcp *t)
     if (!l) return NULL;
     *l = (hki_link){.next = t->links, .tcp = t, .fd = -1, .depth = HKI_READ_AHEAD};
     l->inbox = l->own_inbox;
+    l->notes = l->own_notes;
+    l->notes_room = HKI_NOTES;
     l->since_us = hki_now_us();
     return t->links = l;
 }
@@ -93,8 +93,7 @@ hki_link *hki_link_new(hki_tcp *t, int fd)
     return l;
 }
 
-/* Before its state changes, or it is freed. */
-static void unpark(hki_link *l)
+void hki_link_unpark(hki_link *l)
 {
     if (l->state != HKI_PARKED) return;
     HKI_ASSERT(l->tcp->parked && !l->comm);
@@ -103,6 +102,7 @@ static void unpark(hki_link *l)
 
 static void close_socket(hki_link *l)
 {
+    if (l->fd >= 0) hki_tunnel_close(l);
     if (l->fd < 0) return;
     hki_epoll_del(l->tcp->epoll, l->fd);
     hki_close(l->fd);
@@ -114,17 +114,29 @@ static void close_socket(hki_link *l)
     if (l->spared) hki_tcp_listen_on(l->tcp);
 }
 
+/* `error` is that of a read, or 0. */
+static void end_tunnels(hki_link *l, ssize_t error)
+{
+    l->tunnels.is_ending = l->tunnels.is_busy = l->tunnels.first != NULL;
+    while (l->tunnels.first) {
+        l->tunnels.first->reset |= l->reset;
+        hki_link_on_end(l->tunnels.first, error);
+    }
+}
+
 void hki_link_free(hki_link *l)
 {
+    end_tunnels(l, 0);
     hki_link **at = &l->tcp->links;
     while (*at && *at != l)
         at = &(*at)->next;
     HKI_ASSERT(*at);
     *at = l->next;
     l->tcp->streams_left += l->extra;
-    unpark(l);
+    hki_link_unpark(l);
     close_socket(l);
     if (l->inbox != l->own_inbox) hki_free(l->inbox);
+    if (l->notes != l->own_notes) hki_free(l->notes);
     hki_free(l->read_ahead);
     hki_free(l->queue);
     hki_free(l->parcels);
@@ -137,12 +149,12 @@ static bool has_message_to_write(const hki_link *l) { return l->q_used && !l->is
  * something waits to leave. */
 void hki_link_watch(hki_link *l)
 {
-    if (l->fd < 0 || l->state == HKI_PARKED) return;
+    if (l->fd < 0 || l->state == HKI_PARKED || l->carrier) return;
     const bool in = l->state != HKI_DIALING && (!hki_link_is_full(l) || l->state != HKI_UP);
     const bool pending = ((has_message_to_write(l) || l->notes_bytes) && !l->tcp->end.paced &&
                           l->state == HKI_UP) ||
                          (l->notes_bytes && l->state == HKI_GREETING) ||
-                         (l->seal && hki_seal_unsent(l->seal));
+                         l->tunnels.are_blocked || (l->seal && hki_seal_unsent(l->seal));
     const bool out = l->state == HKI_DIALING || pending;
     if (in == l->want_in && out == l->want_out) return;
     l->want_in = in;
@@ -170,6 +182,7 @@ static bool was_busy(const hki_link *l, bool has_data)
  * accepted it cannot tell until a message has come. So its end alone does not mean a lost rank. */
 static void end_link(hki_link *l, bool is_final)
 {
+    end_tunnels(l, is_final ? -EBADMSG : 0);
     if (l->state == HKI_CLOSED || l->fd < 0) return;
     const bool was_up = l->comm && l->state == HKI_UP;
     const bool has_data = l->comm && !hki_link_is_control(l);
@@ -177,7 +190,7 @@ static void end_link(hki_link *l, bool is_final)
     const bool reopens = was_up && has_data && !is_final && hki_reopen_drain(l);
     if (was_up && was_busy(l, has_data)) hki_link_peer(l)->cut_us = hki_now_us();
     close_socket(l);
-    unpark(l);
+    hki_link_unpark(l);
     if (!attempt) l->created_us = hki_now_us();
     l->state = attempt || reopens ? HKI_DIALING : HKI_CLOSED;
     l->reset = false;
@@ -188,6 +201,7 @@ void hki_link_broke(hki_link *l) { end_link(l, false); }
 
 void hki_link_reset(hki_link *l)
 {
+    if (l->carrier || l->tunnels.first) hki_link_read(l); /* a drain would skip the tunnels */
     l->reset = l->fd >= 0;
     hki_link_broke(l);
     hki_link_read(l); /* no event announces what has moved from the socket into the inbox */
@@ -260,7 +274,7 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
 void hki_link_greet(hki_link *l, uint32_t welcome)
 {
     hki_hello h = l->hello;
-    HKI_ASSERT(l->notes_bytes + HKI_HELLO <= HKI_NOTES);
+    HKI_ASSERT(l->notes_bytes + HKI_HELLO <= l->notes_room);
     h.welcome = welcome;
     hki_hello_pack(&h, l->notes + l->notes_bytes);
     l->notes_bytes += HKI_HELLO;
@@ -271,7 +285,7 @@ bool hki_link_note(hki_link *l, const hki_frame *given, const void *payload)
 {
     hki_frame f = *given;
     f.bytes = payload ? hki_frame_payload_bytes(f.kind) : 0;
-    if (!hki_link_writable(l) || l->notes_bytes + HKI_FRAME_HEAD + f.bytes > HKI_NOTES)
+    if (!hki_link_writable(l) || l->notes_bytes + HKI_FRAME_HEAD + f.bytes > l->notes_room)
         return false;
     hki_frame_pack(&f, l->notes + l->notes_bytes);
     if (payload) memcpy(l->notes + l->notes_bytes + HKI_FRAME_HEAD, payload, f.bytes);
@@ -300,8 +314,11 @@ static size_t allowance(hki_tcp *t, size_t want)
 /* Through the seal, if there is one. */
 static ssize_t put(hki_link *l, const void *a, size_t an, const void *b, size_t bn)
 {
-    return l->seal ? hki_seal_write2(l->seal, l->fd, a, an, b, bn)
-                   : hki_sock_write2(l->fd, a, an, b, bn);
+    if (l->carrier) return (ssize_t)hki_tunnel_put(l, a, an); /* it lends nothing */
+    const ssize_t n = l->seal ? hki_seal_write2(l->seal, l->fd, a, an, b, bn)
+                              : hki_sock_write2(l->fd, a, an, b, bn);
+    if (n > 0) l->put_bytes += (size_t)n;
+    return n;
 }
 
 /* The peer has closed; what it said before, perhaps why, can still be read. */
@@ -360,6 +377,7 @@ static size_t join_messages(const hki_link *l, uint8_t *to, size_t room)
 static void take_off(hki_link *l, size_t bytes)
 {
     l->sent += bytes;
+    if (!l->carrier) l->queued_until = l->put_bytes;
     while (l->q_used && l->sent >= HKI_FRAME_HEAD + l->parcels[l->q_first].bytes) {
         const hki_parcel *c = &l->parcels[l->q_first];
         HKI_DEBUG_ASSERT(!c->unsent || *c->unsent);
@@ -376,6 +394,7 @@ bool hki_link_write(hki_link *l)
     uint8_t joined[JOINED];
     const bool is_limited = l->tcp->rate && !l->is_worker; /* calls are then not split */
     bool moved = false;
+    if (HKI_UNLIKELY(l->tunnels.is_busy)) return false;
     /* A socket that has got a FIN still takes a message, and loses it. */
     if (HKI_UNLIKELY(l->may_have_ended) && l->q_used) {
         l->may_have_ended = false;
@@ -386,6 +405,11 @@ bool hki_link_write(hki_link *l)
         while (l->fd >= 0) {
             if (l->sent == 0 && !write_notes(l, &moved))
                 break; /* notes go between messages, never into one */
+            if (HKI_UNLIKELY(l->tunnels.are_blocked) && !l->sent && !l->q_used &&
+                hki_tunnel_resume(l)) {
+                moved = true;
+                continue;
+            }
             if (l->state != HKI_UP || !has_message_to_write(l)) break;
             const hki_parcel *c = &l->parcels[l->q_first];
             const size_t several = join_messages(l, joined, sizeof joined),
@@ -402,126 +426,7 @@ bool hki_link_write(hki_link *l)
         }
         hki_link_watch(l);
     }
-    return moved;
-}
-
-/* ---- Greeting: a hello came on an accepted link */
-
-static hki_tcp_comm *find(hki_tcp *t, uint64_t uid, uint32_t rank)
-{
-    hki_tcp_comm *c = t->comms;
-    while (c && !(c->shape.uid == uid && c->shape.rank == rank))
-        c = c->next;
-    return c;
-}
-
-/* Out of its communicator's table, it is freed by the next sweep. */
-static void give_up(hki_link **at)
-{
-    hki_link *l = *at;
-    *at = NULL;
-    l->comm = NULL;
-    hki_link_broke(l);
-    l->state = HKI_CLOSED;
-}
-
-static bool reopen(hki_link *old, hki_link *accepted)
-{
-    hki_link_reset(old); /* if it is still up, the end has reached only the dialer */
-    if (hki_reopen_accept(old, accepted)) return true;
-    hki_link_fail(old);
-    return false;
-}
-
-/* Two ranks may dial their shared link at once. The lower rank's stays, unless it is too late. */
-static bool is_redundant(const hki_link *accepted, const hki_tcp_comm *c)
-{
-    if (c == c->control || accepted->channel != hki_tcp_shared(c)) return false;
-    const hki_link *own = c->out[hki_tcp_at(c, accepted->channel, accepted->peer, 0)];
-    return own && (own->up_serial || (own->was_offered && c->shape.rank < accepted->peer));
-}
-
-/* Moves the queue of a dialed link that has never been up to the accepted one. */
-static void replace_dialed(hki_link *l)
-{
-    hki_link **at = &l->comm->out[hki_tcp_at(l->comm, l->channel, l->peer, 0)], *own = *at;
-    if (!own) return;
-    uint8_t *queue = l->queue;
-    hki_parcel *parcels = l->parcels;
-    l->queue = own->queue;
-    l->parcels = own->parcels;
-    l->q_used = own->q_used;
-    l->credits = own->credits;
-    l->holds_p2p = own->holds_p2p;
-    own->queue = queue;
-    own->parcels = parcels;
-    own->q_used = 0;
-    give_up(at);
-}
-
-void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
-{
-    const hki_hello *h = &l->hello;
-    HKI_ASSERT(!l->out && !l->comm && (l->state == HKI_GREETING || l->state == HKI_PARKED));
-    const uint64_t key = c->job ? c->job->name : 0;
-    const bool sane = h->key == key && h->from < c->shape.ranks && h->from != c->shape.rank &&
-                      h->channel <= hki_tcp_shared(c) + c->shape.has_workers &&
-                      h->index < HKI_LINK_INDEXES;
-    hki_link **at = sane ? &c->in[hki_tcp_at(c, h->channel, h->from, h->index)] : NULL;
-    const bool reopens = sane && *at && c != c->control &&
-                         (hki_link_has_messages(*at) || h->sent || h->received);
-    if (sane && *at && !reopens) give_up(at); /* its dialer has given up the attempt before */
-    l->peer = h->from;
-    l->channel = h->channel;
-    l->index = h->index;
-    unpark(l);
-    l->state = HKI_GREETING;
-    if (reopens ? !reopen(*at, l) : !sane || is_redundant(l, c) || !hki_link_attach(l, c)) {
-        hki_link_greet(l, 2);
-        hki_link_broke(l);
-        return;
-    }
-    l = *at;
-    if (l->is_shared) replace_dialed(l);
-    l->is_tentative = !l->used && !(c->job && c->job->name); /* see is_overdue */
-    hki_tcp_tune(l->fd, 0);
-    hki_link_greet(l, 1);
-    if (l->fd < 0) return;
-    l->state = HKI_UP;
-    l->up_serial = l->hello.serial;
-    hki_link_record_source(l);
-    hki_link_notify(l, HKI_LINK_GREETED);
-    hki_link_write(l);
-}
-
-/* The next one that connects needs the descriptor of this link. Its rank hears that this process
- * lives, and will try again, unless the communicator has ended here. */
-static void turn_away(hki_link *l, hki_tcp_comm *c)
-{
-    if (c && !c->failed) {
-        if (l->hello.waiting) hki_tcp_starved(c);
-        hki_link_greet(l, 3);
-    } else {
-        l->tcp->callbacks.reply_ended(l, c);
-    }
-    hki_link_broke(l);
-}
-
-static void greeted(hki_link *l)
-{
-    hki_tcp *t = l->tcp;
-    hki_tcp_comm *c = find(t, l->hello.uid, l->hello.to);
-    if (l->spared) {
-        turn_away(l, c);
-    } else if (c) {
-        hki_link_welcome(l, c);
-    } else if (!t->callbacks.reply_ended(l, NULL) && t->parked < PARKED) {
-        l->state = HKI_PARKED;
-        l->since_us = hki_now_us();
-        t->parked++;
-        hki_epoll_mod(t->epoll, l->fd, false, false, (uint64_t)(uintptr_t)l);
-        l->want_in = l->want_out = false;
-    }
+    return (l->carrier && hki_tunnel_flush(l->carrier)) || moved;
 }
 
 /* ---- Reading */
@@ -533,6 +438,22 @@ static void corrupt(hki_link *l)
     l->inbox_first = l->inbox_bytes = 0;
 }
 
+void hki_link_on_end(hki_link *l, ssize_t error)
+{
+    end_tunnels(l, error);
+    if (error == -EBADMSG) corrupt(l);
+    if (error == -EPIPE && !l->reset && l->state == HKI_UP) hki_link_notify(l, HKI_LINK_EOF);
+    l->reset |= error == -ECONNRESET || error == -ECONNABORTED;
+    hki_link_broke(l);
+}
+
+void hki_link_discard_input(const hki_link *l)
+{
+    for (uint8_t junk[4096];
+         l->fd >= 0 && !l->carrier && hki_sock_read(l->fd, junk, sizeof junk) > 0;) {
+    }
+}
+
 static const uint8_t *news(const hki_link *l) { return l->inbox + l->inbox_first; }
 
 static void take_inbox(hki_link *l, size_t n)
@@ -542,12 +463,21 @@ static void take_inbox(hki_link *l, size_t n)
     l->inbox_first = l->inbox_bytes ? l->inbox_first + n : 0;
 }
 
+/* A tunnel has never had a socket, so its inbox begins with the answer. */
+static ssize_t read_reply(hki_link *l)
+{
+    const size_t rest = HKI_HELLO - l->reply_bytes, n = hki_min(rest, l->inbox_bytes);
+    if (!l->carrier) return hki_seal_read_any(l->seal, l->fd, l->reply + l->reply_bytes, rest);
+    memcpy(l->reply + l->reply_bytes, news(l), n);
+    take_inbox(l, n);
+    return (ssize_t)n;
+}
+
 /* Reads the answer to our hello. The inbox may still hold messages of an earlier socket. */
 static bool answered(hki_link *l)
 {
     hki_hello h;
-    const ssize_t n = hki_seal_read_any(l->seal, l->fd, l->reply + l->reply_bytes,
-                                        HKI_HELLO - l->reply_bytes);
+    const ssize_t n = read_reply(l);
     if (n == -EBADMSG) corrupt(l);
     l->was_rejected |= n < 0;
     if (n < 0) hki_link_broke(l);
@@ -575,7 +505,8 @@ static bool answered(hki_link *l)
      * acknowledgements of the opposite direction, and so end its slow start early. */
     if ((l->channel == HKI_BULK_CHANNEL || l->is_worker) && hki_tcp_least_rtt_us(l->fd) >= PACED_US)
         hki_tcp_tune(l->fd, UINT64_MAX - 1);
-    hki_link_record_success(l);
+    if (!l->carrier) hki_link_record_success(l);
+    hki_tunnel_offer(l);
     if (l->is_shared && !l->q_used) /* any frame lets the peer use it */
         hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CREDIT, .extra = l->credits.released},
                       NULL);
@@ -594,12 +525,18 @@ static void return_credits(hki_link *l, uint8_t released)
 static bool note(hki_link *l, const hki_frame *f)
 {
     if (l->inbox_bytes < HKI_FRAME_HEAD + f->bytes) return false;
+    if (f->kind == HKI_FRAME_TUNNEL) {
+        hki_link *tunnel = hki_tunnel_receive(l, f, news(l) + HKI_FRAME_HEAD);
+        take_inbox(l, HKI_FRAME_HEAD + f->bytes);
+        if (tunnel) hki_tunnel_dispatch(tunnel, f);
+        return true;
+    }
     hki_failure_report payload; /* the longest */
     memcpy(&payload, news(l) + HKI_FRAME_HEAD, f->bytes);
     take_inbox(l, HKI_FRAME_HEAD + f->bytes); /* first: a failed reply reads the link again */
     if (f->kind == HKI_FRAME_CREDIT)
         return_credits(l, (uint8_t)f->extra);
-    else
+    else if (l->comm)
         pass_frame(l, f, &payload);
     return true;
 }
@@ -621,6 +558,7 @@ static void begin_message(hki_link *l, const hki_frame *f)
     if (l->is_shared) return_credits(l, f->released);
     l->got = 0;
     l->reading = l->used = true;
+    l->unanswered = 0;
     l->received++;
     if (l->inbox_bytes > HKI_FRAME_HEAD + f->bytes) l->crowded = true; /* the next one is there */
     if (f->bytes > HKI_INBOX / 4) l->crowded = false;
@@ -669,7 +607,7 @@ static void end_message(hki_link *l)
     l->reading = false;
     l->fresh = true;
     l->complete++;
-    atomic_store_explicit(&l->comm->others[l->peer].moved, true, memory_order_relaxed);
+    if (l->comm) atomic_store_explicit(&l->comm->others[l->peer].moved, true, memory_order_relaxed);
 }
 
 /* Moves what the inbox has of the message being read. */
@@ -685,7 +623,8 @@ static void fill(hki_link *l)
 
 static bool takes_message(const hki_link *l, const hki_frame *f)
 {
-    return l->ahead_room && f->is_shared == l->is_shared && f->channel < l->comm->shape.channels;
+    return l->ahead_room && f->is_shared == l->is_shared &&
+           (!l->comm || f->channel < l->comm->shape.channels);
 }
 
 /* Understands as much of the inbox as it can; false when more bytes (or room) are needed first. */
@@ -700,23 +639,29 @@ static bool understand(hki_link *l)
         }
         l->greeted = true;
         take_inbox(l, HKI_HELLO);
-        greeted(l);
+        hki_link_on_hello(l);
         return l->comm != NULL;
     }
     /* A dialler that is gone already may have left its failure report right behind its hello. */
-    if (!l->comm) return false;
+    if (!l->comm && !l->tunnels.first) return false;
     if (l->reading) {
         fill(l);
         return !l->reading;
     }
     if (l->inbox_bytes < HKI_FRAME_HEAD) return false;
     if (!hki_frame_parse(news(l), l->ahead_room, &f) ||
-        (f.kind == HKI_FRAME_DATA && !takes_message(l, &f))) {
+        (f.kind == HKI_FRAME_DATA && !takes_message(l, &f)) ||
+        (f.kind == HKI_FRAME_TUNNEL && (!l->is_shared || l->carrier))) {
         corrupt(l);
         return false;
     }
     l->is_tentative = false;
     if (f.kind != HKI_FRAME_DATA) return note(l, &f);
+    if (!l->comm) { /* a carrier that has outlived its communicator */
+        if (l->inbox_bytes < HKI_FRAME_HEAD + f.bytes) return false;
+        take_inbox(l, HKI_FRAME_HEAD + f.bytes);
+        return true;
+    }
     if (hki_link_is_full(l)) return false;
     /* Once its reader has taken the message before, it can say where this one belongs. The rest of
      * this one is still in the socket, so the link is read again. */
@@ -755,9 +700,19 @@ static ssize_t read_payload(hki_link *l, size_t *want)
     return n;
 }
 
+void hki_link_parse(hki_link *l)
+{
+    while (l->out && l->state == HKI_GREETING && answered(l)) {
+    }
+    while (l->inbox_bytes && understand(l)) {
+    }
+}
+
 bool hki_link_read(hki_link *l)
 {
     bool moved = false;
+    if (l->carrier) hki_link_parse(l); /* what came while it was parked */
+    if (l->carrier) l = l->carrier;
     l->fresh = l->deferred = false;
     while (l->out && l->state == HKI_GREETING && answered(l))
         moved = true;
@@ -779,10 +734,7 @@ bool hki_link_read(hki_link *l)
             n = hki_seal_read_any(l->seal, l->fd, l->inbox + l->inbox_bytes, want);
             if (n > 0) l->inbox_bytes += (size_t)n;
         }
-        if (n == -EBADMSG) corrupt(l);
-        if (n == -EPIPE && !l->reset && l->state == HKI_UP) hki_link_notify(l, HKI_LINK_EOF);
-        l->reset |= n == -ECONNRESET || n == -ECONNABORTED;
-        if (n < 0) hki_link_broke(l);
+        if (n < 0) hki_link_on_end(l, n);
         if (n <= 0) break;
         moved = true;
         /* That was all; but a message of many records goes on. */

@@ -22,6 +22,7 @@
 
 #include "net/tcp/tcp.h"
 #include "net/tcp/tcp_dialer.h"
+#include "net/tcp/tcp_tunnel.h"
 #include "os/os.h"
 #include "os/tcp_info.h"
 
@@ -79,6 +80,7 @@ struct hki_link {
     uint64_t yields_until_us;      /* out: the peer is dialing it, see hki_shared_on_hello */
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
     uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
+    uint32_t unanswered;           /* shared: messages sent since the last one came */
     uint32_t arrived;              /* messages on its earlier sockets */
     uint16_t up_serial;            /* hello.serial when it was last UP */
     uint64_t notified_us;          /* when a RESET frame last gave the peer its counts */
@@ -115,13 +117,21 @@ struct hki_link {
         uint8_t released, reported; /* here, and as the peer last heard */
     } credits;
     /* Frames of our own (CALL, FAIL, GOODBYE): go out between messages. */
-    uint8_t notes[HKI_NOTES];
-    size_t notes_bytes, notes_sent;
+    uint8_t *notes; /* own_notes, or a carrier's larger buffer */
+    size_t notes_room, notes_bytes, notes_sent;
     uint64_t sent_uid;       /* of the last GROUP frame that went out on it */
     hki_group_address group; /* of the last one that came */
 
+    hki_tunnels tunnels;
+    hki_link *carrier, *next_tunnel; /* NULL unless it is a tunnel */
+    uint64_t tunnel_number;          /* 0 until its hello is queued */
+    bool tunnel_has_ended;           /* at the peer */
+    uint64_t put_bytes;              /* that its sockets have taken */
+    uint64_t queued_until;           /* where its last message ends among those, or the carrier's */
+
     hki_tcp_sample sample; /* the control plane's last one of this socket */
-    uint8_t own_inbox[];   /* HKI_INBOX bytes, whose pages are touched on first use */
+    uint8_t own_notes[HKI_NOTES];
+    uint8_t own_inbox[]; /* HKI_INBOX bytes, whose pages are touched on first use */
 };
 
 static inline bool hki_link_writable(const hki_link *l) { return l->state != HKI_CLOSED; }
@@ -182,6 +192,12 @@ void hki_link_free(hki_link *);
  * its communicator. A hello that is read on an accepted link is answered at once. */
 bool hki_link_read(hki_link *);
 bool hki_link_write(hki_link *);
+/* Handles what the inbox of a tunnel has. */
+void hki_link_parse(hki_link *);
+/* Handles the error with which a read has failed. */
+void hki_link_on_end(hki_link *, ssize_t error);
+/* Closing over unread bytes would reset the connection, and could discard the goodbye. */
+void hki_link_discard_input(const hki_link *);
 /* Frees the slot of the complete message at that position. */
 void hki_link_release(hki_link *, uint32_t position);
 /* Returns whether an idle timeout could explain the end of its socket. */
@@ -203,15 +219,13 @@ void hki_link_greet(hki_link *, uint32_t welcome);
 /* Makes the link one of the communicator's. false: no memory or too many streams, and it still
  * belongs to none. */
 bool hki_link_attach(hki_link *, hki_tcp_comm *);
+/* Must precede a change of its state. */
+void hki_link_unpark(hki_link *);
+
+/* ---- tcp_link_accept.c */
+void hki_link_on_hello(hki_link *);
 /* Answers the hello that came on an accepted link, which is UP after it or CLOSED. */
 void hki_link_welcome(hki_link *, hki_tcp_comm *);
-/* Returns whether the process uses less than a quarter of its descriptors. */
-bool hki_tcp_has_spare_descriptors(void);
-/* Watches the listener, if there is a descriptor to keep back. */
-void hki_tcp_listen_on(hki_tcp *);
-/* No descriptor was left for a connection that this communicator needs. It waits: some may come
- * free. */
-void hki_tcp_starved(hki_tcp_comm *);
 
 /* ---- tcp_link_open.c */
 /* The link to that rank, dialed if there was none; it may be long in coming up. NULL without
@@ -222,16 +236,5 @@ void hki_tcp_dial_next(hki_link *);
 /* Continues with a link that is DIALING or PROVING: authenticates, tries the next address, or takes
  * the peer for lost. Returns false if nothing has changed. */
 bool hki_tcp_advance_dial(hki_link *);
-
-/* ---- The functions of hki_transport; the context is an hki_tcp_comm */
-hki_port *hki_tcp_port(void *, uint32_t channel);
-void hki_tcp_let_go(void *, bool keeps_p2p);
-/* Implements hki_port_ops.drop. */
-void hki_tcp_drop(hki_tcp_comm *, uint32_t channel, uint32_t peer);
-/* Returns whether the peer's host lacks bytes of a link that is up. */
-bool hki_link_is_unacknowledged(const hki_link *);
-bool hki_tcp_undelivered(void *, uint32_t rank);
-bool hki_tcp_dropped(void *, uint32_t rank);
-bool hki_tcp_receiving(void *, uint32_t rank);
 
 #endif

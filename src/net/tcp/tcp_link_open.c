@@ -88,7 +88,7 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
         return *at;
     }
     dial_known(l);
-    if (!l->is_shared || !hki_shared_yield(l)) hki_tcp_dial_next(l);
+    if (!l->is_shared || !(hki_shared_yield(l) || hki_tunnel_open(l))) hki_tcp_dial_next(l);
     return l;
 }
 

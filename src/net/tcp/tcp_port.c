@@ -185,7 +185,7 @@ static uint32_t unread(hki_port *port, uint32_t peer)
 static bool holds_data(const hki_link *l)
 {
     return l && l->state == HKI_UP && !hki_shared_is_abandoned(l) &&
-           ((l->seal && hki_seal_unsent(l->seal)) || hki_tcp_untransmitted(l->fd));
+           hki_link_has_queued(l, hki_tcp_untransmitted(l->fd));
 }
 
 /* A socket that is closed with unread input, or gets input later, discards what it still holds. */

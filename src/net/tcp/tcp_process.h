@@ -38,6 +38,7 @@ typedef struct hki_remote_process {
     uint64_t confirmed_us; /* the hub last had a connection to it */
     uint64_t broken_us;    /* a connection to it last ended; a control link that is up clears it */
     uint64_t answered_us;  /* it last answered a dial itself, unlike a proxy that only accepts */
+    struct hki_link *carrier; /* for the shared links of new communicators (tcp_tunnel.h) */
     /* Its bootstrap connection, until a control link is up; see hki_control_keep_bootstrap. */
     bool has_bootstrap;
     int bootstrap_fd;

@@ -20,6 +20,7 @@ static bool read_rest(hki_link *l)
             l->inbox = larger;
             room *= 2;
         }
+        if (l->carrier) return true;
         const ssize_t n = hki_seal_read_any(l->seal, l->fd, l->inbox + l->inbox_bytes,
                                             room - l->inbox_bytes);
         if (n <= 0) return n != -EBADMSG;

@@ -89,7 +89,7 @@ void hki_seal_free(hki_seal *s)
     hki_unmap(s, bytes);
 }
 
-bool hki_seal_unsent(const hki_seal *s) { return s->out.from < s->out.to; }
+size_t hki_seal_unsent(const hki_seal *s) { return s->out.to - s->out.from; }
 
 bool hki_seal_flush(hki_seal *s, int fd)
 {

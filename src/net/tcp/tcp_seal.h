@@ -58,7 +58,7 @@ ssize_t hki_seal_read_any(hki_seal *, int fd, void *bytes, size_t n);
 
 /* Sends what waits here. false: something still does. -errno is reported by the next write. */
 bool hki_seal_flush(hki_seal *, int fd);
-bool hki_seal_unsent(const hki_seal *);
+size_t hki_seal_unsent(const hki_seal *); /* bytes */
 /* Is there something to read that the socket does not know of? */
 bool hki_seal_unread(const hki_seal *);
 

@@ -7,6 +7,8 @@
  * The receiver always has room for them, so an unread message blocks no other. A sender without
  * credit takes the channel's own link instead. The engine's lock is held.
  *
+ * Later communicators of a job send theirs through the same socket (tcp_tunnel.h).
+ *
  * Small means up to 8 KiB. Larger messages open a link for each channel and direction.
  *
  * It is channel 4 in a hello, and takes messages of channels 0 to 3 that have up to 8320 bytes.
