@@ -124,9 +124,18 @@ void hki_segment_close(hki_segment *s)
  * a successor for long. */
 static void release(hki_segment *s, hki_piece *r)
 {
+    static const uint64_t zeros[32];
     uint8_t *ptr = s->base + r->offset;
     if (r->exposed) hki_map_over(ptr, r->bytes, s->fd, r->offset); /* drops its private pages */
-    if (!s->punches || !hki_punch(ptr, r->bytes)) memset(ptr, 0, r->bytes);
+    /* Most of them are zero still. A late reader may poll the others. */
+    for (size_t at = 0; at < r->resident_bytes; at += sizeof zeros) {
+        if (!memcmp(ptr + at, zeros, sizeof zeros)) continue;
+        for (size_t i = 0; i < HKI_COUNT(zeros); i++)
+            atomic_store_explicit((_Atomic uint64_t *)(ptr + at) + i, 0, memory_order_relaxed);
+    }
+    const size_t rest = r->bytes - r->resident_bytes;
+    ptr += r->resident_bytes;
+    if (!s->punches || !hki_punch(ptr, rest)) memset(ptr, 0, rest);
     if (r->exposed) return hki_free(r);
     r->next = NULL;
     hki_piece **tail = &s->holes;
@@ -193,6 +202,13 @@ void hki_segment_full_text(const hki_segment *s, size_t bytes, char error[160])
     hki_segment_limit(&remedy);
     snprintf(error, 160, "no %zu bytes left of %zu MiB that this process can share: %s", bytes,
              s->bytes >> 20, remedy);
+}
+
+void *hki_segment_alloc_area(hki_segment *s, size_t bytes, size_t resident_bytes)
+{
+    void *ptr = hki_segment_alloc(s, bytes);
+    if (ptr) s->taken->resident_bytes = hki_round_up(resident_bytes, hki_page());
+    return ptr;
 }
 
 void *hki_segment_alloc_user(hki_segment *s, size_t bytes)

@@ -77,6 +77,7 @@ typedef struct hki_view {
 } hki_view;
 
 typedef struct hki_piece {
+    size_t resident_bytes; /* see hki_segment_alloc_area */
     size_t offset, bytes;
     /* The fork epochs in which children inherit it (os/fork_memory.h). From 0: none. */
     uint64_t inherited_from, inherited_to;
@@ -134,6 +135,9 @@ void *hki_segment_alloc_user(hki_segment *, size_t bytes);
 void hki_segment_full_text(const hki_segment *, size_t bytes, char error[160]);
 /* false if ptr is none of ours. Pages that a live child has inherited are released later. */
 bool hki_segment_free(hki_segment *, void *ptr);
+/* hki_segment_alloc for memory whose first bytes keep their pages when it is freed. The next area
+ * there then needs no page faults for them, in any process. */
+void *hki_segment_alloc_area(hki_segment *, size_t bytes, size_t resident_bytes);
 /* Keeps an allocation mapped until the process ends, because a device may still access it. */
 void hki_segment_abandon(hki_segment *, const void *ptr);
 /* Puts the buffer of a failed operation beyond the reach of a late writer. Its pages become

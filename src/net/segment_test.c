@@ -43,6 +43,10 @@ static void use_again(void)
         uint8_t *second = hki_segment_alloc(&s, sizeof zeros);
         assert_ptr_equal(second, first);
         assert_memory_equal(second, zeros, sizeof zeros);
+        assert_true(hki_segment_free(&s, second));
+        memset(hki_segment_alloc_area(&s, sizeof zeros, 1), 7, sizeof zeros);
+        assert_true(hki_segment_free(&s, first));
+        assert_memory_equal(hki_segment_alloc(&s, sizeof zeros), zeros, sizeof zeros);
         hki_segment_close(&s);
     }
 }

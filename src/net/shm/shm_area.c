@@ -9,6 +9,7 @@
 _Static_assert(sizeof(hki_bulletin) <= HKI_FRONT, "the front has room for one");
 
 #define P2P_BYTES ((size_t)2 << 20) /* of all point-to-point rings, unless each has its minimum */
+#define RESIDENT_BYTES ((size_t)32 << 10) /* the status block and the FIFOs of a small group */
 
 uint32_t hki_shm_local_index(const hki_shm_area *a, uint32_t rank)
 {
@@ -95,7 +96,8 @@ bool hki_shm_area_open(hki_shm_area *a, const hki_joining *j)
     lay_out(a);
     a->there = hki_alloc(s->ranks * sizeof *a->there);
     a->left = hki_alloc(s->ranks * sizeof *a->left);
-    a->base = a->there && a->left ? hki_segment_alloc(a->segment, a->bytes) : NULL;
+    const size_t resident_bytes = hki_min(a->overflow, RESIDENT_BYTES);
+    if (a->there && a->left) a->base = hki_segment_alloc_area(a->segment, a->bytes, resident_bytes);
     if (!a->base) {
         if (a->there && a->left) hki_segment_full_text(a->segment, a->bytes, j->error);
         free_tables(a);

@@ -150,18 +150,7 @@ static hki_go connect_peer(hki_port *port, uint32_t peer)
     return has_peer_area(p, peer) ? HKI_GO : HKI_NOT_YET;
 }
 
-static void close_port(hki_port *port)
-{
-    shm_port *p = (shm_port *)port;
-    hki_free(p->pairs);
-    hki_free(p->rings);
-    hki_free(p->readers);
-    hki_free(p->theirs);
-    hki_free(p->put_at);
-    hki_free(p->expected);
-    hki_free(p->ahead);
-    hki_free(p);
-}
+static void close_port(hki_port *port) { hki_free(port); }
 
 static bool unexpect(hki_port *port, uint32_t peer, uint64_t fingerprint)
 {
@@ -186,8 +175,41 @@ static const hki_port_ops ops = {.reserve = reserve,
                                  .inject = hki_shm_inject,
                                  .connect = connect_peer};
 
-/* Gives each pair its ring. Returns false without memory. */
-static bool open_rings(shm_port *p, uint8_t *base)
+/* Returns the next table of an allocation, whose size `*bytes` counts. `base` may be NULL. */
+static void *carve(void *base, size_t *bytes, size_t n, size_t elem_bytes)
+{
+    void *table = base ? (uint8_t *)base + *bytes : NULL;
+    *bytes += hki_round_up(n * elem_bytes, HKI_LINE);
+    return table;
+}
+
+/* One allocation has the port and its tables, which makes a group cheap. The readers come last,
+ * and stay untouched until they are used. */
+static shm_port *new_port(size_t ranks, size_t rings, size_t max_readers)
+{
+    shm_port *p = NULL, tables = {0};
+    for (;;) {
+        size_t bytes = sizeof *p;
+        tables.pairs = carve(p, &bytes, ranks, sizeof *p->pairs);
+        tables.theirs = carve(p, &bytes, POSTED * ranks, sizeof *p->theirs);
+        tables.ours = carve(p, &bytes, POSTED * ranks, sizeof *p->ours);
+        tables.put_at = carve(p, &bytes, ranks, sizeof *p->put_at);
+        tables.expected = carve(p, &bytes, ranks, sizeof *p->expected);
+        tables.ahead = carve(p, &bytes, ranks, sizeof *p->ahead);
+        tables.rings = carve(p, &bytes, rings, sizeof *p->rings);
+        const size_t zeroed_bytes = bytes;
+        tables.readers = carve(p, &bytes, rings * PARCELS * max_readers, sizeof *p->readers);
+        if (p) break;
+        if (!(p = hki_alloc_unset(bytes))) return NULL;
+        memset(p, 0, zeroed_bytes);
+    }
+    tables.max_readers = (uint32_t)max_readers;
+    *p = tables;
+    return p;
+}
+
+/* Gives each pair its ring. */
+static void open_rings(shm_port *p, uint8_t *base)
 {
     const hki_shm_area *a = p->area;
     const uint32_t n = is_p2p(p) ? hki_shm_local_index(a, p->port.ranks) : 1;
@@ -195,10 +217,6 @@ static bool open_rings(shm_port *p, uint8_t *base)
     /* Collectives alternate between two channels, and sends have only one. */
     p->usual_lines = (is_p2p(p) ? 2 : 1) * a->ring_usual / HKI_LINE;
     p->max_bytes = p->port.slot_bytes + (is_p2p(p) ? HKI_INJECT_HEADER : 0);
-    p->max_readers = is_p2p(p) ? 1 : p->port.ranks;
-    p->rings = hki_alloc(n * sizeof *p->rings);
-    p->readers = hki_alloc_unset((size_t)n * PARCELS * p->max_readers * sizeof *p->readers);
-    if (!p->rings || !p->readers) return false;
     for (uint32_t i = 0; i < n; i++) {
         p->rings[i].base = ring_of(p, base, i);
         p->rings[i].readers = p->readers + (size_t)i * PARCELS * p->max_readers;
@@ -207,7 +225,6 @@ static bool open_rings(shm_port *p, uint8_t *base)
         const bool local = a->peers[r]->group == a->peers[p->port.rank]->group;
         p->pairs[r].ring_out = &p->rings[is_p2p(p) && local ? i++ : 0];
     }
-    return true;
 }
 
 hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
@@ -217,7 +234,9 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     const uint32_t worker = channel < s->channels ? 0 : channel - s->channels + 1;
     uint8_t *base = worker ? hki_shm_area_add_worker(a, worker - 1) : a->base;
     if (worker) channel = 0;
-    shm_port *p = base ? hki_alloc(sizeof *p) : NULL;
+    const bool for_p2p = channel + 1 == s->channels;
+    const uint32_t rings = for_p2p ? hki_shm_local_index(a, s->ranks) : 1;
+    shm_port *p = base ? new_port(s->ranks, rings, for_p2p ? 1 : s->ranks) : NULL;
     if (!p) return NULL;
     p->port =
         (hki_port){.ops = &ops, .ranks = s->ranks, .rank = s->rank, .slot_bytes = s->slot_bytes};
@@ -230,16 +249,6 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
         p->port.slot_bytes = hki_min(hki_max(s->slot_bytes, s->eager_bytes), HKI_SHM_P2P_RING / 2);
         p->port.small_bytes = p->port.per_peer_bytes = p->port.slot_bytes;
     }
-    p->pairs = hki_alloc(s->ranks * sizeof *p->pairs);
-    p->theirs = hki_alloc(2 * POSTED * s->ranks * sizeof *p->theirs);
-    p->put_at = hki_alloc(s->ranks * sizeof *p->put_at);
-    p->expected = hki_alloc(s->ranks * sizeof *p->expected);
-    p->ahead = hki_alloc(s->ranks * sizeof *p->ahead);
-    if (!p->pairs || !p->theirs || !p->put_at || !p->expected || !p->ahead) {
-        close_port(&p->port);
-        return NULL;
-    }
-    p->ours = p->theirs + POSTED * s->ranks;
     for (uint32_t r = 0; r < s->ranks; r++) {
         hki_view *v = a->peers[r]->view;
         p->pairs[r] = (pair){.out = cells_of(a, base, channel, r),
@@ -250,7 +259,6 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
          * be sent to and never heard. */
         p->pairs[r].asleep = &(v ? v->head : hki_segment_head_of(a->segment->base))->asleep;
     }
-    if (open_rings(p, base)) return &p->port;
-    close_port(&p->port);
-    return NULL;
+    open_rings(p, base);
+    return &p->port;
 }
