@@ -4,15 +4,15 @@
 #include <stdlib.h>
 
 #define TILE 32
-#define WIDE_TILE 256
+#define WIDE_TILE 128
 #define CONFLICT_BYTES 512 /* lines at multiples of this stride share few sets of the cache */
 
 typedef uint32_t u32x4 __attribute__((vector_size(16)));
-/* Interleaves two elements of each vector, from index `i` on. */
+typedef uint16_t u16x8 __attribute__((vector_size(16)));
 #ifdef __clang__
-#define ZIP(a, b, i) __builtin_shufflevector(a, b, (i), (i) + 4, (i) + 1, (i) + 5)
+#define SHUFFLE(T, a, b, ...) (u32x4) __builtin_shufflevector((T)(a), (T)(b), __VA_ARGS__)
 #else
-#define ZIP(a, b, i) __builtin_shuffle(a, b, (u32x4){(i), (i) + 4, (i) + 1, (i) + 5})
+#define SHUFFLE(T, a, b, ...) (u32x4) __builtin_shuffle((T)(a), (T)(b), (T){__VA_ARGS__})
 #endif
 
 void hki_strided_init(hki_strided *s, void *data, size_t item_bytes, const hki_field *fields,
@@ -61,21 +61,64 @@ static HKI_INLINED void copy_runs(uint8_t *to, ptrdiff_t to_stride, const uint8_
         memcpy(to + i * to_stride, from + i * from_stride, bytes);
 }
 
-/* Transposes 4 by 4 items of 4 bytes. */
+/* Transposes a square of items of 2 or 4 bytes, whose rows have 16 bytes. */
 static HKI_INLINED void transpose_square(uint8_t *to, ptrdiff_t to_stride, const uint8_t *from,
-                                         ptrdiff_t from_stride)
+                                         ptrdiff_t from_stride, size_t bytes)
 {
-    u32x4 a, b, c, d;
-    memcpy(&a, from, sizeof a);
-    memcpy(&b, from + from_stride, sizeof b);
-    memcpy(&c, from + 2 * from_stride, sizeof c);
-    memcpy(&d, from + 3 * from_stride, sizeof d);
-    const u32x4 e = ZIP(a, c, 0), f = ZIP(b, d, 0), g = ZIP(a, c, 2), h = ZIP(b, d, 2);
-    a = ZIP(e, f, 0), b = ZIP(e, f, 2), c = ZIP(g, h, 0), d = ZIP(g, h, 2);
-    memcpy(to, &a, sizeof a);
-    memcpy(to + to_stride, &b, sizeof b);
-    memcpy(to + 2 * to_stride, &c, sizeof c);
-    memcpy(to + 3 * to_stride, &d, sizeof d);
+    const ptrdiff_t n = bytes == 4 ? 4 : 8;
+    u32x4 rows[8], zipped[8];
+#pragma GCC unroll 8
+    for (ptrdiff_t i = 0; i < n; i++)
+        memcpy(&rows[i], from + i * from_stride, sizeof *rows);
+#pragma GCC unroll 3
+    for (ptrdiff_t round = 1; round < n; round *= 2) {
+#pragma GCC unroll 4
+        for (ptrdiff_t i = 0; i < n / 2; i++) {
+            const u32x4 a = rows[i], b = rows[i + n / 2];
+            zipped[2 * i] = n == 4 ? SHUFFLE(u32x4, a, b, 0, 4, 1, 5)
+                                   : SHUFFLE(u16x8, a, b, 0, 8, 1, 9, 2, 10, 3, 11);
+            zipped[2 * i + 1] = n == 4 ? SHUFFLE(u32x4, a, b, 2, 6, 3, 7)
+                                       : SHUFFLE(u16x8, a, b, 4, 12, 5, 13, 6, 14, 7, 15);
+        }
+#pragma GCC unroll 8
+        for (ptrdiff_t i = 0; i < n; i++)
+            rows[i] = zipped[i];
+    }
+#pragma GCC unroll 8
+    for (ptrdiff_t i = 0; i < n; i++)
+        memcpy(to + i * to_stride, &rows[i], sizeof *rows);
+}
+
+/* Copies the items along one axis. */
+static HKI_INLINED void copy_along(hki_axis axis, uint8_t *data, uint8_t *dense, bool to_dense,
+                                   size_t bytes)
+{
+    if (to_dense)
+        copy_runs(dense, axis.dense_stride, data, axis.stride, axis.length, bytes);
+    else
+        copy_runs(data, axis.stride, dense, axis.dense_stride, axis.length, bytes);
+}
+
+/* Copies whole squares first, and then the remaining columns and rows. */
+static HKI_INLINED void copy_tile(hki_axis x, hki_axis y, uint8_t *data, uint8_t *dense,
+                                  bool to_dense, size_t bytes, bool has_squares)
+{
+    const ptrdiff_t n = bytes == 4 ? 4 : 8;
+    const ptrdiff_t rows = has_squares ? y.length / n * n : 0, columns = x.length / n * n;
+    for (ptrdiff_t row = 0; row < rows; row += n)
+        for (ptrdiff_t column = 0; column < columns; column += n) {
+            uint8_t *a = data + row * y.stride + column * x.stride;
+            uint8_t *b = dense + row * y.dense_stride + column * x.dense_stride;
+            if (to_dense)
+                transpose_square(b, y.dense_stride, a, x.stride, bytes);
+            else
+                transpose_square(a, x.stride, b, y.dense_stride, bytes);
+        }
+    for (ptrdiff_t column = columns; rows && column < x.length; column++)
+        copy_along((hki_axis){rows, y.stride, y.dense_stride}, data + column * x.stride,
+                   dense + column * x.dense_stride, to_dense, bytes);
+    for (ptrdiff_t row = rows; row < y.length; row++)
+        copy_along(x, data + row * y.stride, dense + row * y.dense_stride, to_dense, bytes);
 }
 
 static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t *dense,
@@ -83,29 +126,19 @@ static HKI_INLINED void copy_plane(const hki_strided *s, uint8_t *data, uint8_t 
 {
     const hki_axis x = s->axes[0], y = s->axes[1];
     const bool transposes = y.length > 1 && labs(y.stride) < labs(x.stride);
+    const bool has_squares = (bytes == 2 || bytes == 4) && y.stride == (ptrdiff_t)bytes &&
+                             !s->fields;
     const ptrdiff_t width = !transposes ? x.length : x.stride % CONFLICT_BYTES ? WIDE_TILE : TILE;
-    const bool has_squares = bytes == 4 && y.stride == 4 && x.length >= TILE && !s->fields;
-    const ptrdiff_t rows_in_squares = has_squares ? y.length / 4 * 4 : 0;
-    for (ptrdiff_t top = 0; top < y.length; top += TILE)
-        for (ptrdiff_t left = 0; left < x.length; left += width)
-            for (ptrdiff_t row = top; row < top + TILE && row < y.length; row++) {
-                uint8_t *a = data + row * y.stride + left * x.stride;
-                uint8_t *b = dense + row * y.dense_stride + left * x.dense_stride;
-                ptrdiff_t n = x.length - left < width ? x.length - left : width;
-                const ptrdiff_t squares = row < rows_in_squares ? n / 4 : 0;
-                for (ptrdiff_t i = 0; i < squares && row % 4 == 0; i++) /* with the next 3 rows */
-                    if (to_dense)
-                        transpose_square(b + 16 * i, y.dense_stride, a + 4 * i * x.stride,
-                                         x.stride);
-                    else
-                        transpose_square(a + 4 * i * x.stride, x.stride, b + 16 * i,
-                                         y.dense_stride);
-                a += 4 * squares * x.stride, b += 16 * squares, n -= 4 * squares;
-                if (to_dense)
-                    copy_runs(b, x.dense_stride, a, x.stride, n, bytes);
-                else
-                    copy_runs(a, x.stride, b, x.dense_stride, n, bytes);
-            }
+    const ptrdiff_t height = x.length < TILE ? WIDE_TILE : TILE;
+    for (ptrdiff_t top = 0; top < y.length; top += height)
+        for (ptrdiff_t left = 0; left < x.length; left += width) {
+            hki_axis columns = x, rows = y;
+            columns.length = x.length - left < width ? x.length - left : width;
+            rows.length = y.length - top < height ? y.length - top : height;
+            copy_tile(columns, rows, data + top * y.stride + left * x.stride,
+                      dense + top * y.dense_stride + left * x.dense_stride, to_dense, bytes,
+                      has_squares);
+        }
 }
 
 static void copy_axes(const hki_strided *s, int naxes, uint8_t *data, uint8_t *dense, bool to_dense,
