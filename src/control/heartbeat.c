@@ -279,7 +279,8 @@ hki_presence hki_remote_presence(hki_board *b, uint32_t rank, uint64_t now_us, u
         return l->was_rejected ? HKI_REFUSES : HKI_UNREACHABLE;
     if (*since_us) return has_answered(p, l) ? HKI_DISCONNECTED : HKI_REFUSES;
     /* A peer that was never connected and now refuses has died or left. It is not stopped. */
-    if (refused_us && now_us > hki_max(refused_us, k->draining_us) + grace_us(c))
+    if (refused_us && (now_us <= refused_us + grace_us(c) ||
+                       now_us > hki_max(refused_us, k->draining_us) + grace_us(c)))
         return HKI_PRESENT;
     if (!s || hki_no_descriptor(l->fd)) return HKI_PRESENT;
     *since_us = s->asked_us;

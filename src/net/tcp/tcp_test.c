@@ -231,6 +231,18 @@ static uint64_t ask(const hki_link **l)
     return asked;
 }
 
+/* Its control link is closed for good, which leaves no byte unacknowledged. */
+static void a_rank_that_has_just_refused_is_not_stopped(void **state)
+{
+    const hki_link *l;
+    uint64_t since_us;
+    const uint64_t asked = ask(&l);
+    hki_link_broke(control_link(0));
+    control_link(0)->state = HKI_CLOSED;
+    hki_job_set_state(remote(0)->job, 1, HKI_PROCESS_REFUSED);
+    assert_int_equal(w.board[0]->ops->presence(w.board[0], 1, asked, &since_us), HKI_PRESENT);
+}
+
 /* Rank 0 has no CPU from its question until after the answer, and may not wait for long. */
 static void an_answer_is_read_before_anybody_is_lost(void **state)
 {
@@ -754,6 +766,7 @@ int main(void)
         TEST(who_asks_hears_what_the_other_does),
         TEST(who_is_told_a_call_tells_its_own),
         TEST(who_asks_too_early_hears_that_the_process_lives),
+        TEST(a_rank_that_has_just_refused_is_not_stopped),
         TEST(an_answer_is_read_before_anybody_is_lost),
         TEST(a_refusal_is_read_before_a_host_is_unreachable),
         PRIVATE(another_process_does_not_answer_for_it),
