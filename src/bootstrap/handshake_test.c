@@ -119,10 +119,10 @@ static void settings_that_differ(void **state)
     h[0].version = h[1].version = h[3].version = 10200;
     h[2].version = 10207; /* patch releases may differ */
     h[3].wire = 9;
-    expect_refused(h, "hocket version differs: 1.2.0 (wire 7) on rank 0 (host-a), 1.2.0 (wire 9) "
+    expect_refused(h, "hocket version differs: 1.2.0 (wire 8) on rank 0 (host-a), 1.2.0 (wire 9) "
                       "on rank 3 (host-b): install one release everywhere");
     h[2].version = 10301;
-    expect_refused(h, "hocket version differs: 1.2.0 (wire 7) on rank 0 (host-a), 1.3.1 (wire 7) "
+    expect_refused(h, "hocket version differs: 1.2.0 (wire 8) on rank 0 (host-a), 1.3.1 (wire 8) "
                       "on rank 2 (host-b): install one release everywhere");
     h[1].slots = 4;
     expect_refused(h, "HOCKET_SLOTS differs: 8 on rank 0 (host-a), 4 on rank 1 (host-a)");

@@ -208,8 +208,8 @@ def test_rank_0_tells_a_death_from_a_firewall(is_connected, heartbeat_timeout, b
 
 
 @isolated
-def test_groups_share_the_connections_that_need_no_data(build):
-    """Each group takes one connection for sends, and collectives on both channels."""
+def test_groups_share_their_connections(build):
+    """All groups take one connection for sends, and collectives on both channels."""
     hosts(4)
     script = ["print ready", "await_signal"]
     for comm in 1, 2, 3:
@@ -224,7 +224,7 @@ def test_groups_share_the_connections_that_need_no_data(build):
         job.wait_until(lambda: all("done" in rank.output for rank in started))
         to_peer = f"ss -tH state established dst {testbed.address(2)}"
         listed = job.run(to_peer.split(), host=job.emulated(3)).stdout
-        assert 3 <= len(listed.splitlines()) <= 3 + 2  # either may open a control connection
+        assert 1 <= len(listed.splitlines()) <= 1 + 2  # either may open a control connection
         resume(ranks)
         assert ranks.wait() == [0] * 4
 

@@ -31,7 +31,7 @@ static void a_head_has_its_fields_in_place(void **state)
     uint8_t head[HKI_FRAME_HEAD];
     hki_frame f;
     hki_frame_pack(&data, head);
-    assert_memory_equal(head, "hk\7\1", 4);
+    assert_memory_equal(head, "hk\10\1", 4);
     assert_int_equal(hki_get32(head + 4), data.bytes);
     assert_int_equal(head[8], 8); /* the lowest byte of a number comes first */
     assert_int_equal(hki_get64(head + 16), data.fingerprint);
