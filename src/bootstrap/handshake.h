@@ -63,7 +63,7 @@ typedef struct hki_handshake_hello {
     uint8_t slots;             /* HOCKET_SLOTS* */
     hki_threads threads;       /* of hki_threads_read */
     uint16_t shares;           /* has a memory file that others can map */
-    uint16_t copy_profile;
+    uint16_t unused;
     uint64_t host_key, token, nonce;
     uint32_t slot_bytes, eager_limit; /* both*; 0 slot bytes: the default */
     uint64_t machine;

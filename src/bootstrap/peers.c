@@ -162,7 +162,6 @@ static void fill_peer(const hki_handshake_hello *h, hki_peer *p)
     p->token = h->token;
     p->numa_node = h->numa_node;
     p->l3 = h->l3;
-    p->copy_profile = h->copy_profile;
 }
 
 /* The key of rank 0 is the job's. What remains of the others is wiped. */

@@ -28,7 +28,6 @@ static hki_handshake_hello hello_of(const hki_settings *s, const hk_config *conf
                                  .device_pool_log2 = (uint16_t)s->device_pool_log2,
                                  .slots = (uint8_t)s->slots,
                                  .threads = s->threads,
-                                 .copy_profile = hki_copy_profile_index,
                                  .slot_bytes = (uint32_t)s->slot_bytes,
                                  .eager_limit = (uint32_t)s->eager_limit,
                                  .security = s->security,

@@ -55,20 +55,6 @@ static size_t cache_part(const hki_engine *e, uint32_t local_ranks)
     return e->cache_bytes / 2 / hki_min(local_ranks, of_cpu * e->cache_cpus);
 }
 
-/* Sets the fragments of a communicator within a host, if its ranks have the same copy profile. */
-static void apply_copy_profile(hki_shape *s, hki_peer *const *peers)
-{
-    const uint16_t index = peers[s->rank]->copy_profile;
-    for (uint32_t r = 0; r < s->ranks; r++)
-        if (peers[r]->copy_profile != index) return;
-    const hki_copy_profile *profile = &hki_copy_profiles[index];
-    s->slot_bytes = profile->fragment_bytes;
-    s->eager_bytes = hki_usual_slot_bytes(HKI_LOCAL); /* so a FIFO buffers as much on any CPU */
-    /* More ranks need the slots to send to several peers at once. */
-    if (profile->ring_limit_bytes && s->ranks == 2 && s->slots == HK_TOOL_USUAL_SLOTS)
-        s->slots = (uint32_t)hki_min(s->slots, profile->ring_limit_bytes / s->slot_bytes - 1);
-}
-
 /* Messages may be as large as a slot. All results here must be the same on all ranks. */
 static void choose_slots(hk_comm *comm, bool leaves_host, bool oversubscribed)
 {
@@ -78,8 +64,6 @@ static void choose_slots(hk_comm *comm, bool leaves_host, bool oversubscribed)
     s->sockets = comm->settings.sockets;
     s->slots = comm->settings.slots;
     s->slot_bytes = comm->settings.slot_bytes;
-    if (!s->slot_bytes && !leaves_host && !oversubscribed)
-        apply_copy_profile(s, comm->routes.peers);
     if (!s->slot_bytes && leaves_host)
         s->slot_bytes = hki_transport_of(HKI_BETWEEN_HOSTS, comm->settings.transport)->slot_bytes;
     if (!s->slot_bytes)

@@ -17,7 +17,6 @@ static bool introduce(hki_peer *p, hki_engine *e, const hki_engine *other, uint3
     hki_hostname(p->host);
     p->pid = (int32_t)getpid();
     p->host_key = 1;
-    p->copy_profile = hki_copy_profile_index;
     p->numa_node = p->l3 = HKI_LOCALITY_UNKNOWN; /* its thread may not exist yet */
     p->token = other->segment->token;
     memcpy(p->bell, other->bell_name, sizeof p->bell);

@@ -113,12 +113,6 @@ hk_status hki_settings_read(hki_settings *s, const hk_config *given, char error[
                  isa);
         return HK_INVALID;
     }
-    const char *profile = hki_env_text("HOCKET_COPY_PROFILE", NULL);
-    if (!hki_copy_profile_select(profile)) {
-        snprintf(error, 160, "HOCKET_COPY_PROFILE='%.40s' is unknown: see `hocket info kernels`",
-                 profile);
-        return HK_INVALID;
-    }
     if (!forced_settings(s, &c, level == 1, error)) return HK_INVALID;
     const char *trace = hki_env_path("HOCKET_TRACE");
     const int folder = trace ? hki_folder_make(trace) : 0;

@@ -112,9 +112,9 @@ typedef struct hki_engine {
     uint32_t yields;                    /* how often to let them have it on the fast path */
     uint32_t failed_spins;              /* in a row, if oversubscribed: see spin.h */
     bool shares_memory;  /* the user has memory that peers can map: hk_mem_alloc, hk_mem_register */
-    size_t cache_bytes;  /* of the last-level cache */
-    uint32_t cache_cpus; /* that share it */
-    uint32_t cpus;       /* of this machine */
+    uint32_t copy_ways[16];    /* the last choices in any communicator, as in hki_activity */
+    size_t cache_bytes;        /* of the last-level cache */
+    uint32_t cache_cpus, cpus; /* that share it; of this machine */
     bool oversubscribed; /* more ranks on this host than CPUs */
     uint64_t progress;   /* grows whenever something moved */
     uint64_t waits, sleeps;

@@ -55,7 +55,7 @@ void hki_run_start_part(hki_run *r, hki_program *g, const hki_run *whole, hki_sp
         if (k) r->streams_from -= (uint32_t)hki_min(r->streams_from, first - 1);
         first = k > 0;
     }
-    r->port->streams = whole->port->streams;
+    r->port->stores = whole->port->stores;
     r->lends = whole->lends;
     r->fetched = whole->fetched;
     r->residual = whole->residual;

@@ -102,25 +102,24 @@ static void offer(const hki_run *r, const hki_step *s, const hki_ready *y, const
     o->posted_ordinal = later->ordinal;
 }
 
-static void copy_to(void *dst, const void *src, size_t bytes, bool streaming)
+/* Returns the stores for memory that stays in the caches. */
+static hki_stores cached_stores(const hki_run *r)
 {
-    if (streaming)
-        hki_copy_streaming(dst, src, bytes);
-    else
-        hki_copy_any(dst, src, bytes);
+    return r->port->stores == HKI_STRING_STORES ? HKI_STRING_STORES : HKI_VECTOR_STORES;
 }
 
 /* One source, as it is, to this rank's memory (unless it is there) and into the message. */
-static void spread(uint8_t *mine, const void *from, size_t bytes, const hki_places *places,
-                   bool streaming)
+static void spread(const hki_run *r, uint8_t *mine, const void *from, size_t bytes,
+                   const hki_places *places, bool streaming)
 {
+    const hki_stores cached = cached_stores(r);
     const bool keeps = mine && mine != from, twice = keeps && streaming && places->cached;
     for (uint32_t k = twice; k < places->n; k++)
-        copy_to(places->at[k], from, bytes, k >= places->cached);
+        hki_copy_by(k < places->cached ? cached : HKI_STREAMING_STORES, places->at[k], from, bytes);
     if (twice)
-        hki_copy_twice(places->at[0], mine, from, bytes);
+        hki_copy_twice(cached, places->at[0], mine, from, bytes);
     else if (keeps)
-        copy_to(mine, from, bytes, streaming);
+        hki_copy_by(streaming ? HKI_STREAMING_STORES : cached, mine, from, bytes);
 }
 
 static void reduce(const hki_run *r, const hki_step *s, uint8_t *mine, size_t elems, size_t bytes,
@@ -141,12 +140,12 @@ static void reduce(const hki_run *r, const hki_step *s, uint8_t *mine, size_t el
     }
     uint32_t n = 0;
     dst[n++] = mine;
-    const bool copies = places->n && hki_copy_skips_fetch(bytes);
+    const bool copies = cached_stores(r) == HKI_STRING_STORES && bytes >= HKI_LONG_COPY;
     for (uint32_t k = 0; !copies && k < places->n && n < HKI_FOLD_MAX_DST; k++)
         dst[n++] = places->at[k];
     hki_fold_by(g->fold, dst, n, r->sources, s->nsrc, elems, &g->plan->call.red, s->scale);
     for (uint32_t k = n - 1; k < places->n; k++)
-        hki_copy_any(places->at[k], mine, bytes);
+        hki_copy_by(cached_stores(r), places->at[k], mine, bytes);
 }
 
 /* The message may be stored where this step would copy it, as nothing else stands in the step's
@@ -188,11 +187,11 @@ static hki_go try_single(hki_run *r, const hki_step *s, const hki_ready *y, uint
     }
     const bool streaming = chunk >= r->streams_from && y->last && s->slice.buf == HKI_OUT;
     if (s->kind == HKI_STEP_SEND)
-        spread(NULL, mine, bytes, &places, false);
+        spread(r, NULL, mine, bytes, &places, false);
     else if (s->kind == HKI_STEP_RECV)
-        spread(mine, placed ? mine : r->sources[0], bytes, &places, streaming);
+        spread(r, mine, placed ? mine : r->sources[0], bytes, &places, streaming);
     else if (s->kind == HKI_STEP_COPY && !s->scale)
-        spread(mine, r->sources[0], bytes, &places, streaming);
+        spread(r, mine, r->sources[0], bytes, &places, streaming);
     else
         reduce(r, s, mine, elems, bytes, &places, streaming);
 #ifdef HOCKET_FAULTS

@@ -11,7 +11,8 @@
 #include <stdint.h>
 #include <string.h>
 
-#define HKI_SMALL_COPY 2048 /* bytes up to which memcpy is good everywhere */
+#define HKI_SMALL_COPY 2048     /* bytes up to which memcpy is good everywhere */
+#define HKI_PREFETCH_BYTES 1024 /* ahead of the stores, whose lines another CPU may hold */
 
 /* In a loop that gcc must not rewrite: a copying one into a call of memcpy, an outer one jammed
  * into its inner one, which then does not vectorize. Costs no instruction. */
@@ -47,9 +48,8 @@ static void copy(void *dst, const void *src, size_t n)
     d += head;
     s += head;
     n -= head;
-    const size_t ahead = hki_copy_profile_in_use()->prefetch_bytes;
-    for (; ahead && n >= ahead + 4 * V; d += 4 * V, s += 4 * V, n -= 4 * V) {
-        hki_claim(d + ahead, 4 * V);
+    for (; n >= HKI_PREFETCH_BYTES + 4 * V; d += 4 * V, s += 4 * V, n -= 4 * V) {
+        hki_claim(d + HKI_PREFETCH_BYTES, 4 * V);
         copy_four_vectors(d, s);
     }
     for (; n >= 4 * V; d += 4 * V, s += 4 * V, n -= 4 * V)

@@ -136,24 +136,8 @@ void hki_convert(hki_convert_fn plain, hki_convert_fn vectors, void *to, const v
     if (HKI_UNLIKELY(differs)) fp_set(fp);
 }
 
-bool hki_copy_skips_fetch(size_t bytes)
-{
-#if defined(__x86_64__) && !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
-    return bytes >= HKI_LONG_COPY && hki_copy_profile_in_use()->rep_movsb &&
-           current() != &hki_isa_ref;
-#else
-    return false; /* sanitizers cannot check `rep movsb` */
-#endif
-}
-
 void hki_copy(void *dst, const void *src, size_t bytes)
 {
-#if defined(__x86_64__)
-    if (hki_copy_skips_fetch(bytes)) {
-        __asm__ volatile("rep movsb" : "+D"(dst), "+S"(src), "+c"(bytes) : : "memory");
-        return;
-    }
-#endif
     const hki_copy_fn fn = base()->copy;
     (fn ? fn : hki_isa_ref.copy)(dst, src, bytes);
 }
@@ -172,12 +156,37 @@ static hki_copy_fn streaming(void)
     return isa->stream ? isa->stream : isa->copy ? isa->copy : hki_isa_ref.copy;
 }
 
-bool hki_copy_streams(void) { return base()->stream && hki_copy_profile_in_use()->non_temporal; }
-
 void hki_copy_streaming(void *dst, const void *src, size_t bytes)
 {
     streaming()(dst, src, bytes);
     drain();
+}
+
+/* Sanitizers cannot check `rep movsb`. */
+#if defined(__x86_64__) && !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
+#define HAS_STRING_STORES 1
+#else
+#define HAS_STRING_STORES 0
+#endif
+
+bool hki_copy_has(hki_stores stores)
+{
+    if (stores == HKI_STRING_STORES) return HAS_STRING_STORES && current() != &hki_isa_ref;
+    return stores == HKI_VECTOR_STORES || base()->stream;
+}
+
+void hki_copy_by(hki_stores stores, void *dst, const void *src, size_t bytes)
+{
+    if (stores == HKI_STREAMING_STORES) return hki_copy_streaming(dst, src, bytes);
+#if HAS_STRING_STORES
+    /* On Zen 3, it is many times slower if dst lies just behind src within their pages. */
+    const bool aliases = ((uintptr_t)dst - (uintptr_t)src - 1) % 4096 < HKI_LINE - 1;
+    if (stores == HKI_STRING_STORES && bytes >= HKI_LONG_COPY && !aliases) {
+        __asm__ volatile("rep movsb" : "+D"(dst), "+S"(src), "+c"(bytes) : : "memory");
+        return;
+    }
+#endif
+    hki_copy_any(dst, src, bytes);
 }
 
 void hki_copy_streaming_message(void *dst, const void *header, size_t header_bytes,
@@ -198,15 +207,15 @@ void hki_copy_streaming_message(void *dst, const void *header, size_t header_byt
 }
 
 /* While the lines of one block leave, those of the next one arrive. */
-void hki_copy_twice(void *cached, void *streamed, const void *src, size_t bytes)
+void hki_copy_twice(hki_stores stores, void *cached, void *streamed, const void *src, size_t bytes)
 {
-    const size_t block = hki_copy_skips_fetch(bytes) ? 65536 : 1024; /* `rep` starts slowly */
+    const size_t block = stores == HKI_STRING_STORES ? 65536 : 1024; /* `rep` starts slowly */
     const hki_copy_fn stream = streaming();
     const size_t off = (uintptr_t)streamed % HKI_LINE; /* later blocks begin on a line */
     for (size_t at = 0, n; at < bytes; at += n) {
         const uint8_t *from = (const uint8_t *)src + at;
         n = hki_min(at ? block : block - off, bytes - at);
-        hki_copy((uint8_t *)cached + at, from, n);
+        hki_copy_by(stores, (uint8_t *)cached + at, from, n);
         stream((uint8_t *)streamed + at, from, n);
     }
     drain();

@@ -34,7 +34,7 @@
 #ifndef HKI_KERN_H
 #define HKI_KERN_H
 
-#include "kern/copy_profile.h"
+#include "base/base.h"
 
 #define HKI_FOLD_MAX_DST 4 /* destinations of one fold */
 
@@ -116,8 +116,16 @@ static inline void hki_copy_any(void *dst, const void *src, size_t bytes)
     else
         hki_copy(dst, src, bytes);
 }
-/* Returns whether such a copy overwrites cache lines without fetching them, unlike a fold. */
-bool hki_copy_skips_fetch(size_t bytes);
+
+/* How a copy writes memory that another CPU reads next. Which is fastest depends on the CPUs. */
+typedef enum hki_stores {
+    HKI_VECTOR_STORES, /* hki_copy, which prefetches for write */
+    HKI_STRING_STORES, /* `rep movsb`, which overwrites cache lines without fetching them */
+    HKI_STREAMING_STORES
+} hki_stores;
+/* Returns false if these are vector stores here. */
+bool hki_copy_has(hki_stores);
+void hki_copy_by(hki_stores, void *dst, const void *src, size_t bytes);
 
 /* The same for destinations that nobody reads soon: their old lines are not fetched and their new
  * ones push nothing out of the caches. Slower than the plain forms unless they are larger than the
@@ -127,14 +135,13 @@ bool hki_copy_skips_fetch(size_t bytes);
 void hki_fold_streaming(hki_folder, size_t elem_bytes, void *cached, void *const *streamed,
                         unsigned nstreamed, const void *const *src, unsigned nsrc, size_t count,
                         const hki_reduction *r, bool apply_scaling);
-bool hki_copy_streams(void); /* false: it is the plain copy, or never pays for a ring */
 void hki_copy_streaming(void *dst, const void *src, size_t bytes);
 /* Streams a header of less than a cache line and at least a line of payload to the start of a line.
  * It overwrites the rest of the last line, since a partial line would have to be fetched. */
 void hki_copy_streaming_message(void *dst, const void *header, size_t header_bytes,
                                 const void *payload, size_t bytes);
 /* Both at once: to `cached`, whose readers come soon, and to `streamed`. */
-void hki_copy_twice(void *cached, void *streamed, const void *src, size_t bytes);
+void hki_copy_twice(hki_stores, void *cached, void *streamed, const void *src, size_t bytes);
 
 /* Brings the lines of memory that will be read soon. (gcc drops calls of functions that do nothing
  * but prefetch, hence the empty statement.) */

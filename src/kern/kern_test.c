@@ -718,15 +718,17 @@ static void copy_one(size_t n, size_t from, size_t to)
     hki_copy(d, s, n);
     assert_memory_equal(d, s, n);
     assert_guards(&out, to, n);
-    memset(d, 0, n);
-    hki_copy_streaming(d, s, n);
-    assert_memory_equal(d, s, n);
-    assert_guards(&out, to, n);
+    for (hki_stores stores = HKI_STRING_STORES; stores <= HKI_STREAMING_STORES; stores++) {
+        memset(d, 0, n);
+        hki_copy_by(stores, d, s, n);
+        assert_memory_equal(d, s, n);
+        assert_guards(&out, to, n);
+    }
     static guarded also;
     unsigned char *twice = buffer_at(&also, from);
     buffer_reset(&also, n);
     memset(d, 0, n);
-    hki_copy_twice(twice, d, s, n);
+    hki_copy_twice(n % 2 ? HKI_STRING_STORES : HKI_VECTOR_STORES, twice, d, s, n);
     assert_memory_equal(d, s, n);
     assert_memory_equal(twice, s, n);
     assert_guards(&out, to, n);
@@ -747,12 +749,6 @@ static void copies(void **state)
                     copy_one(edges[e], offsets[a], offsets[b]);
         for (size_t n = 2040; n < 2320; n++)
             copy_one(n, n % 7, n % 64);
-        for (const hki_copy_profile *profile = hki_copy_profiles; profile->name; profile++) {
-            assert_true(hki_copy_profile_select(profile->name));
-            for (size_t e = 0; e < HKI_COUNT(edges); e++)
-                copy_one(edges[e], e % 7, offsets[e % HKI_COUNT(offsets)]);
-        }
-        assert_true(hki_copy_profile_select("generic"));
     }
 }
 

@@ -28,8 +28,8 @@ typedef struct hki_activity {
     _Atomic uint32_t state;       /* HK_STATUS_WAITING or HK_STATUS_IDLE */
     _Atomic uint64_t checked_us;  /* when a wait was last looked after */
     _Atomic int32_t record_fd;    /* the owner's descriptor of its flight record */
-    /* By operation: how payload is to travel (task/ways.c). Off the cache line of `finished`. */
-    _Alignas(64) _Atomic uint16_t ways[24];
+    /* By collective: the copy protocols (task/ways.c). Off the cache line of `finished`. */
+    _Alignas(64) _Atomic uint32_t ways[16];
 } hki_activity;
 _Static_assert(sizeof(hki_activity) == 128, "fixed size");
 

@@ -54,7 +54,7 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     hki_places a = {.at = places->at}, b = {0};
     split(m, o, &local, &remote);
     hki_go go = HKI_GO;
-    m->local->streams = port->streams;
+    m->local->stores = port->stores;
     if (local.n) go = pass_on(m, m->local, m->local->ops->reserve(m->local, &local, &a));
     b.at = places->at + a.n;
     if (go == HKI_GO && remote.n)

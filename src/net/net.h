@@ -50,7 +50,6 @@ typedef struct hki_peer {
     char bell[32];    /* its doorbell */
     uint8_t address[HKI_ADDRESSES][16]; /* to be tried in this order; zeros: no more */
     uint16_t port;  /* of its transport between hosts; 0 = does not listen */
-    uint16_t copy_profile; /* its hki_copy_profile_index; only to be compared with our own */
     uint32_t group; /* ranks of equal group share memory */
     uint32_t numa_node, l3; /* to which it was bound at bootstrap; UINT32_MAX: not known */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */
@@ -90,7 +89,6 @@ typedef struct hki_shape {
     uint64_t uid; /* names the communicator */
     uint32_t ranks, rank, channels, slots;
     size_t slot_bytes;
-    size_t eager_bytes;  /* of an eager fragment in shared memory, if that is more */
     uint32_t sockets;    /* each way between two ranks on different hosts; 0: hki_peer.streams */
     bool oversubscribed; /* on some host ranks outnumber CPUs */
     uint32_t latency_ns; /* one way, between its most distant hosts; 0: short, or not known */

@@ -25,7 +25,7 @@ static hki_port *in_of(hki_port *port, uint32_t peer)
 static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
 {
     hki_port *out = out_of(port);
-    out->streams = port->streams;
+    out->stores = port->stores;
     return pass_on(port, out, out->ops->reserve(out, o, places));
 }
 

@@ -51,12 +51,6 @@ uint32_t hki_cpu_model(char name[64])
     return n > 0 ? (uint32_t)n : 1;
 }
 
-size_t hki_core_cache_bytes(void)
-{
-    const long l2 = sysconf(_SC_LEVEL2_CACHE_SIZE);
-    return l2 > 0 ? (size_t)l2 : (size_t)1 << 20;
-}
-
 void hki_hostname(char out[64])
 {
     if (gethostname(out, 63)) strcpy(out, "?");

@@ -51,7 +51,6 @@ bool hki_fence_join(void);
 void hki_fence_all(void);
 void hki_random(void *buf, size_t n);
 uint32_t hki_cpus(void);           /* this process may use: affinity, cgroup quota; at least 1 */
-size_t hki_core_cache_bytes(void); /* of a second-level cache, or a guess */
 size_t hki_cache_bytes(void);      /* of this CPU's last-level cache, or a guess */
 uint32_t hki_cache_cpus(uint32_t *of); /* that share it; UINT32_MAX: not known. of: all CPUs */
 uint32_t hki_affinity(uint64_t *mask); /* mask: NULL, or 16 words that gain CPUs modulo 1024 */

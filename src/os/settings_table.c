@@ -69,10 +69,6 @@ static const hki_setting table[] = {
              "differently. That can be faster on unequal links or hosts."},
     {"HOCKET_ISA", TEXT("auto, or a name from `hocket info kernels`"), .default_value = "auto",
      .help = "Instruction set of the reduction kernels. auto is the best that this CPU has."},
-    {"HOCKET_COPY_PROFILE", TEXT("auto, or a name from `hocket info kernels`"),
-     .default_value = "auto",
-     .help = "Parameters of copies through shared memory. auto chooses by the CPU's model. "
-             "`hocket tune` times all profiles."},
     {"HOCKET_SLOT_BYTES", SIZE(4096, 4 << 20), .default_value = "auto", .must_agree = true,
      .help = "Larger transfers are split into messages of this size. auto follows the copy "
              "profile; with TCP it is 512 KiB, or 256 KiB if the CPUs are oversubscribed; with "

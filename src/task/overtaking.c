@@ -103,7 +103,7 @@ void hki_call_port_attach(hki_call_port *p, hk_request *t)
         .port = {.ops = &p->ops,
                  .ranks = routes->shape.ranks,
                  .rank = routes->shape.rank,
-                 .streams = t->run.port->streams},
+                 .stores = t->run.port->stores},
         .channel = {NULL, routes->port[has_moved ? t->tasks->overtaking.home : t->channel],
                     routes->port[HKI_OVERTAKING_CHANNEL]},
         .out = has_moved ? HKI_WORKER_CHANNEL : HKI_USUAL_CHANNEL,

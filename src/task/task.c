@@ -139,12 +139,12 @@ hk_request *hki_collective_new(hki_tasks *tasks, hki_entry *e, const void *in, v
 
 static void lend(hki_tasks *tasks, hk_request *t)
 {
-    t->run.port->streams = false;
+    t->run.port->stores = HKI_VECTOR_STORES;
     if (HKI_LIKELY(hki_max(t->in_bytes, t->out_bytes) < HKI_LEND)) return;
     if (t->entry->decoupling == HKI_BUFFERED) return;
     const hki_way way = hki_ways_begin(tasks, t);
     const bool fetched = way == HKI_WAY_FETCHED;
-    t->run.port->streams = way == HKI_WAY_STREAMED;
+    t->run.port->stores = hki_way_stores(way);
     if (fetched || tasks->engine->shares_memory || tasks->routes->remote)
         hki_run_lend(&t->run, t->in_bytes, t->out_bytes, fetched);
 }

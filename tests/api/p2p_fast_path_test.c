@@ -243,20 +243,6 @@ static void streamed_messages_stay_within_their_lines(void **state)
     }
 }
 
-static void eager_fragments_are_the_same_under_every_copy_profile(void **state)
-{
-    for (const hki_copy_profile *profile = hki_copy_profiles; profile->name; profile++) {
-        setenv("HOCKET_COPY_PROFILE", profile->name, 1);
-        OK(open_comms(state));
-        warm_up();
-        const hki_shape *shape = &comms[0]->routes.shape;
-        assert_true(shape->oversubscribed || shape->slot_bytes == profile->fragment_bytes);
-        assert_int_equal(comms[0]->tasks.p2p.peers[1].port->per_peer_bytes, 64 << 10);
-        close_comms(state);
-    }
-    unsetenv("HOCKET_COPY_PROFILE");
-}
-
 #define WITH_COMMS(test) cmocka_unit_test_setup_teardown(test, open_comms, close_comms)
 #define SYNCHRONOUS(test) cmocka_unit_test_setup_teardown(test, open_synchronous, close_comms)
 
@@ -268,7 +254,6 @@ int main(void)
         WITH_COMMS(calls_on_one_buffer_keep_their_order),
         WITH_COMMS(another_type_of_equal_size_is_a_mismatch),
         WITH_COMMS(streamed_messages_stay_within_their_lines),
-        cmocka_unit_test(eager_fragments_are_the_same_under_every_copy_profile),
         SYNCHRONOUS(a_receive_without_a_task_completes_a_synchronous_send),
         SYNCHRONOUS(an_exchange_completes_only_the_matched_send),
         SYNCHRONOUS(messages_match_in_order_on_every_path),

@@ -20,12 +20,6 @@ timeout 100 hocket tune -n 2,3 --time 2 > "$work/out" 2>&1 < /dev/null \
     || fail "tune: exit code $?: $(cat "$work/out")"
 grep -q ' 3 .* cases are faster now' "$work/out" && grep -q "^saved in $file\$" "$work/out" \
     || fail "tune: said $(cat "$work/out")"
-grep -qE ' 2  copy profiles, .* skylake [1-9]' "$work/out" \
-    && grep -qE ' 2  (keep the copy profile |set HOCKET_COPY_PROFILE=)[a-z]' "$work/out" \
-    || fail "tune: no copy profiles in $(cat "$work/out")"
-[[ $(HOCKET_COPY_PROFILE=Zen5 hocket info kernels) == *'zen5     in use'* ]] || fail 'info: profile'
-[[ $(HOCKET_COPY_PROFILE=z80 hocket tune 2>&1) == *"'z80' is unknown"* ]] || fail 'unknown profile'
-[[ $(HOCKET_COPY_PROFILE=z80 hocket info kernels) == *'names none'* ]] || fail 'info: unknown'
 head=$(head -n 1 "$file")
 [[ $head == 'hocket tune 1, '*' CPUs: '* ]] || fail "tune: wrote $(cat "$file")"
 [ "$(ls "$XDG_CACHE_HOME/hocket")" = tune ] || fail "left behind: $(ls "$XDG_CACHE_HOME/hocket")"

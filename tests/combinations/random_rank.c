@@ -343,8 +343,6 @@ static void run_processes(uint64_t seed)
         if (has("transport=hosts")) set_number("HOCKET_HOST_KEY", host);
         if (has("testbed=on")) enter_host(host);
         set_site(seed, has("transport=hosts") || has("transport=tcp") ? host : 0);
-        if (has("copy_profile=mixed") && r)
-            setenv("HOCKET_COPY_PROFILE", r % 2 ? "generic" : "zen5", 1);
         MUST(hk_comm_create_env(&ranks[r].comms[0], NULL), NULL);
         run_rank(&ranks[r]);
         exit(0);

@@ -50,11 +50,11 @@ def test_peer_scope_loses_nothing(build, tmp_path, seed):
 
 
 @pytest.mark.sampled(4)
-@pytest.mark.parametrize("profile", table.SETTINGS["copy_profile"])
+@pytest.mark.parametrize("single_copy", table.SETTINGS["single_copy"])
 @pytest.mark.parametrize("seed", range(40))
-def test_copy_profiles(build, tmp_path, seed, profile):
-    """Two ranks, since fragments and ring limits do not apply to oversubscribed ones."""
-    given = f"copy_profile={profile} transport=shm slots=default ending=none recovery=none"
+def test_copy_protocols(build, tmp_path, seed, single_copy):
+    """Two ranks, which are not oversubscribed."""
+    given = f"single_copy={single_copy} transport=shm slots=default ending=none recovery=none"
     configuration = SPACE.draw(random.Random(seed), given)
     assert run(build, tmp_path, seed, configuration, "size=least").returncode == 0
 
@@ -128,11 +128,6 @@ def test_sites_change_bits_only_if_declared(build, tmp_path, seed):
         assert result.returncode == 0
         digests.setdefault(sites == "named", set()).add(re.search(r"digest (.*)", result.stdout)[1])
     assert [len(digests[declared]) for declared in (False, True)] == [1, 1]
-
-
-def test_every_copy_profile_is_in_the_table(build):
-    listing = job.run([build / "bin/hocket", "info", "kernels"]).stdout
-    assert set(re.findall(r"(\w+) .*measured on", listing)) == set(table.COPY_PROFILES)
 
 
 @pytest.mark.parametrize("text", SPACE.refused())

@@ -234,7 +234,7 @@ static void add_late(void *acc, const void *src, size_t count, hk_dtype dtype, v
 
 static int leaves_early(int rank, int ranks, int out)
 {
-    enum { N = 8000 }; /* one message, under every copy profile */
+    enum { N = 8000 }; /* one message */
     hk_options o = HK_OPTIONS_INIT;
     hk_comm *parent = join(out), *comm;
     float *x = malloc(N * sizeof *x), *y = malloc(N * sizeof *y);

@@ -34,7 +34,6 @@ class Value(NamedTuple):
 
 SECRET = "HOCKET_SECRET_FILE={folder}/secret"
 SLURM = "SLURM_TOPOLOGY_ADDR={site}.node{rank} SLURM_TOPOLOGY_ADDR_PATTERN=switch.node"
-COPY_PROFILES = "skylake", "generic", "zen5"
 SETTINGS: dict[str, dict[str, Value]] = {
     "name": {
         "hocket": Value("", TORCH),
@@ -94,10 +93,6 @@ SETTINGS: dict[str, dict[str, Value]] = {
     },
     "executor": {name: Value(f"HOCKET_EXECUTOR={name}") for name in ("auto", "inline", "event")},
     "single_copy": {name: Value(f"HOCKET_SINGLE_COPY={name}") for name in ("auto", "on", "off")},
-    "copy_profile": {
-        **{n: Value(f"HOCKET_COPY_PROFILE={n}", C | DIFFERENTIAL) for n in COPY_PROFILES},
-        "mixed": Value("HOCKET_COPY_PROFILE={profile}", C | DIFFERENTIAL),
-    },
     "slots": {"default": Value(), "few": Value("HOCKET_SLOTS=2 HOCKET_SLOT_BYTES=16K")},
     "threads": {
         **{n: Value(f"HOCKET_THREADS={n} HOCKET_THREAD_BYTES=4K") for n in ("1", "2", "4", "auto")},
@@ -144,7 +139,7 @@ NEEDS = {
     "sites": "transport=tcp",
     "compression": "transport=tcp,hosts,ib",
     "gradients": "transport=tcp,hosts",
-    **dict.fromkeys(("single_copy", "copy_profile"), "transport=shm,hosts"),
+    "single_copy": "transport=shm,hosts",
 }
 
 # Pairs that cannot work, and the two names in the error with which they are refused at once.
@@ -162,8 +157,6 @@ REFUSED = {
 # Pairs that some generators cannot run.
 NOT_RUN = {
     "ranks=threads ending=kill,fail,exit": (C, "these end the whole process"),
-    "ranks=threads copy_profile=mixed": (C, "a process has one profile"),
-    "transport=ib copy_profile=mixed": (C, "the mock device connects only threads"),
     "ranks=threads transport=hosts": (C, "a process has one host key"),
     "ranks=processes transport=ib": (C, "the mock device connects only threads"),
     "transport=ib ending=kill,fail,exit": (C, "the mock device connects only threads"),
@@ -231,11 +224,10 @@ class Configuration(dict[str, str]):
             file.write("a secret for tests of 32 characters or more")
         build = Path(os.environ["HOCKET_LIBRARY"]).parent
         words = " ".join(SETTINGS[name][value].variables for name, value in self.items())
-        profile = COPY_PROFILES[rank % len(COPY_PROFILES)]
         site = "abacb"[rank % 5] if self.get("transport") == "tcp" else "a"
         place = {"rank": rank, "host": rank % 2, "site": site}
         return {
-            name: text.format(folder=folder, build=build, profile=profile, **place)
+            name: text.format(folder=folder, build=build, **place)
             for name, text in self.parse(words).items()
         }
 

@@ -7,7 +7,6 @@
 #include "common/rdma.h"
 #include "common/tool.h"
 #include "inspect/plans.h"
-#include "kern/copy_profile.h"
 #include "kern/kern.h"
 #include "os/text_file.h"
 #include "secure/libcrypto.h"
@@ -96,13 +95,7 @@ static void kernels(void)
                (*isa)->name == hki_kern_isa() ? "in use"
                : (*isa)->usable()             ? "this CPU has it"
                                               : "this CPU does not have it");
-    puts("HOCKET_ISA chooses another.\n\ncopy profiles");
-    const bool is_known = hki_copy_profile_select(hki_env_text("HOCKET_COPY_PROFILE", NULL));
-    for (const hki_copy_profile *p = hki_copy_profiles; p->name; p++)
-        printf("  %-8s %smeasured on %s\n", p->name,
-               is_known && p == hki_copy_profile_in_use() ? "in use; " : "", p->measured_on);
-    puts(is_known ? "HOCKET_COPY_PROFILE chooses another, and `hocket tune` times them."
-                  : "HOCKET_COPY_PROFILE names none of these: correct or unset it.");
+    puts("HOCKET_ISA chooses another.");
 }
 
 static void env(void)

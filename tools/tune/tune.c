@@ -60,7 +60,7 @@ static const tool_option options[] = {
 static const char doc[] =
     "Measures which algorithms are the fastest on this machine, and saves the choices that are "
     "clearly faster than the built-in ones. Jobs with as many ranks, all on this machine, use them "
-    "from then on. Also times the copy profiles, and recommends one."
+    "from then on."
     "\vThis takes up to a minute, during which the machine should do nothing else. `hocket info "
     "tune` lists what is saved. HOCKET_TUNE=off ignores it.\n\nExample:\n  hocket tune -n 2,4";
 

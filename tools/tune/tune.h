@@ -27,11 +27,5 @@ bool tune_save(const char *path, const hk_tool_tuned *measured, size_t n_measure
                const hk_tool_tuned *choices, size_t n, char error[HK_TOOL_TEXT]);
 /* The head of the table that all jobs continue. */
 void tune_print_head(void);
-/* Exits with the communicator's error unless the status is HK_OK. */
-void tune_must(const hk_comm *, hk_status);
-/* Creates a communicator of the job. `algorithms` is as HOCKET_ALGO, or NULL. */
-hk_comm *tune_connect(const char *algorithms);
-/* Times the copy profiles, and has rank 0 recommend one. No communicator may exist. */
-void tune_copies(int rank, int ranks, double limit_us);
 
 #endif

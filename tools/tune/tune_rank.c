@@ -22,7 +22,7 @@ enum {
     BATCH_US = 200 /* calls that take so long are timed together */
 };
 /* An algorithm must be faster so many times. Each time ends after this part of the whole. */
-static const double ends[] = {0.5, 0.7, 0.85};
+static const double ends[] = {0.6, 0.8, 1};
 enum { TIMES = sizeof ends / sizeof *ends };
 
 /* ---- Operations: f32, and rank 0 is the root */
@@ -53,7 +53,7 @@ typedef struct tune_job {
     size_t n;
 } tune_job;
 
-void tune_must(const hk_comm *comm, hk_status status)
+static void tune_must(const hk_comm *comm, hk_status status)
 {
     if (status) tool_fail(TOOL_COMMUNICATOR, "%s: %s", hk_status_name(status), hk_last_error(comm));
 }
@@ -83,6 +83,19 @@ static void draw_progress(const tune_job *j, int done)
         dprintf(STDERR_FILENO, "\r%*s\r", width + 16, "");
 }
 
+/* `algorithms` is as HOCKET_ALGO, or NULL. */
+static hk_comm *tune_connect(const char *algorithms)
+{
+    hk_comm *comm;
+    hk_config config = HK_CONFIG_INIT;
+    config.algorithm = algorithms;
+    config.transport = "shm";
+    config.determinism = "run";
+    config.wire = "off";
+    tune_must(NULL, hk_comm_create_env(&comm, &config));
+    return comm;
+}
+
 /* k: each operation is done by its algorithm of that number, if it has one. */
 static hk_comm *meet(const tune_job *j, size_t k)
 {
@@ -93,18 +106,6 @@ static hk_comm *meet(const tune_job *j, size_t k)
             n += (size_t)snprintf(forced + n, sizeof forced - n, "%s%s:%s", n ? ";" : "",
                                   hki_op_name(ops[op]), j->algo[op][k]);
     return tune_connect(n ? forced : NULL);
-}
-
-hk_comm *tune_connect(const char *algorithms)
-{
-    hk_comm *comm;
-    hk_config config = HK_CONFIG_INIT;
-    config.algorithm = algorithms;
-    config.transport = "shm";
-    config.determinism = "run";
-    config.wire = "off";
-    tune_must(NULL, hk_comm_create_env(&comm, &config));
-    return comm;
 }
 
 /* ---- Measuring */
@@ -356,6 +357,5 @@ int tune_rank(const tune_options *o)
     tune_must(NULL, hk_comm_destroy(j.comm));
     free(j.send);
     free(j.recv);
-    tune_copies(j.rank, j.ranks, (1 - ends[TIMES - 1]) * (double)o->time_us);
     return saved ? TOOL_OK : TOOL_COMMUNICATOR;
 }

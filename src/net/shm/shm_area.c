@@ -23,7 +23,6 @@ uint32_t hki_shm_local_index(const hki_shm_area *a, uint32_t rank)
  * at a time. */
 static bool is_alone(const hki_shm_area *a) { return hki_shm_local_index(a, a->shape.ranks) == 1; }
 
-/* The layout is the same under every copy profile, which only says how much of a ring is used. */
 static size_t ring_bytes(const hki_shm_area *a)
 {
     const size_t slots = is_alone(a) ? 1 : a->shape.slots;
@@ -39,14 +38,6 @@ static void lay_out(hki_shm_area *a)
     a->ring_bytes = ring_bytes(a);
     a->p2p_ring_bytes = hki_max(locals > 1 ? P2P_BYTES >> hki_log2_ceil(locals) : 0,
                                 HKI_SHM_P2P_RING);
-    const hki_copy_profile *profile = hki_copy_profile_in_use();
-    a->ring_usual = s->oversubscribed     ? HKI_SHM_RING / 8
-                    : profile->ring_bytes ? profile->ring_bytes
-                                          : hki_core_cache_bytes();
-    /* For an oversubscribed rank, each wait is a context switch. */
-    a->ring_limit = s->oversubscribed || !profile->ring_limit_bytes
-                        ? SIZE_MAX
-                        : hki_max(profile->ring_limit_bytes, (s->slots + 1) * s->slot_bytes);
     a->acks = hki_round_up(sizeof(hki_bulletin), HKI_LINE);
     a->lanes = hki_round_up(a->acks + lanes * sizeof(hki_shm_ack), sizeof(hki_shm_cell));
     a->overflow = a->lanes + cells * sizeof(hki_shm_cell);

@@ -59,9 +59,8 @@
  *
  * Writers prefetch payloads only in one-way traffic, because it slows exchanges.
  *
- * The CPU's copy profile (kern/copy_profile.c) says how much of a ring is used. The layout is
- * always the same, so ranks may differ, and eager sends can fill the whole ring. Pages are
- * mapped in batches to avoid faults in early calls.
+ * A writer returns to the start of its ring once all was read, so the ring stays in the L2 cache.
+ * Pages are mapped in batches to avoid faults in early calls.
  *
  * Messages are at most 64 KiB, so data in flight stays in cache. Results that do not fit in the
  * last-level cache use non-temporal stores, except in place, where the lines were just read.
@@ -124,8 +123,6 @@ typedef struct hki_shm_area {
     size_t bytes, acks, lanes, overflow, slots; /* offsets */
     size_t ring_bytes;                          /* of a channel */
     size_t p2p_ring_bytes;                      /* of each local rank on the last channel */
-    size_t ring_usual;                          /* what is used of them unless more is needed */
-    size_t ring_limit;                          /* the most, except for eager messages */
     hki_peer *const *peers;                     /* by rank; view NULL: not by this transport */
     hki_bulletin **there;                       /* by rank: its bulletin, once found */
     bool *left; /* by rank: it had withdrawn its area before this rank looked */

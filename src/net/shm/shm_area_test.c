@@ -4,7 +4,6 @@
  * an area that failed, and that nothing in a peer's memory is trusted. */
 #include "net/shm/shm_area.h"
 
-#include "kern/copy_profile.h"
 #include "net/lanes_test.h"
 #include "net/shm/shm_port.h"
 
@@ -61,20 +60,15 @@ static void the_ring_is_prefaulted_before_it_is_written(void **state)
     }
 }
 
-/* Returns how many messages rank 0 can send before rank 1 reads any. */
-static uint32_t unread_messages(const char *profile, uint32_t channel, bool is_awaited)
+static void a_writer_runs_ahead_and_its_marks_settle(void **state)
 {
     enum { BYTES = 32 << 10 };
-    assert_true(hki_copy_profile_select(profile));
     lanes_open(&w, 2, BYTES);
-    hki_port *out = hki_shm_port(area_of(0), channel), *in = hki_shm_port(area_of(1), channel);
+    hki_port *out = hki_shm_port(area_of(0), LANE_CHANNELS - 1),
+             *in = hki_shm_port(area_of(1), LANE_CHANNELS - 1);
     void *at[2];
-    hki_outgoing o = {.peers = &in->rank,
-                      .n = 1,
-                      .bytes = BYTES,
-                      .stored = is_awaited,
-                      .marked = true};
-    uint32_t sent = 0, taken = 0, ahead = 0;
+    hki_outgoing o = {.peers = &in->rank, .n = 1, .bytes = BYTES, .marked = true};
+    uint32_t sent = 0, taken = 0;
     uint64_t mark = 0;
     while (sent < 100) {
         for (; out->ops->reserve(out, &o, &(hki_places){.at = at}) == HKI_GO;
@@ -82,8 +76,7 @@ static uint32_t unread_messages(const char *profile, uint32_t channel, bool is_a
             write_message(at[0], BYTES, 0, sent);
             mark = out->ops->commit(out, &o);
         }
-        ahead = ahead ? ahead : sent;
-        assert_int_equal(sent - taken, ahead);
+        assert_int_equal(sent - taken, HKI_SHM_CELLS);
         assert_int_equal(take_message(in, 0, taken++, BYTES), HKI_GO);
     }
     for (; taken < sent; taken++) {
@@ -94,17 +87,6 @@ static uint32_t unread_messages(const char *profile, uint32_t channel, bool is_a
     out->ops->close(out);
     in->ops->close(in);
     lanes_close(&w);
-    assert_true(hki_copy_profile_select("generic"));
-    return ahead;
-}
-
-static void a_ring_limit_spares_the_slots_and_eager_messages(void **state)
-{
-    assert_int_equal(unread_messages("generic", LANE_CHANNELS - 1, true), HKI_SHM_CELLS);
-    assert_int_equal(unread_messages("skylake", LANE_CHANNELS - 1, false), HKI_SHM_CELLS);
-    const uint32_t slots = w.shape.slots;
-    assert_int_equal(unread_messages("skylake", LANE_CHANNELS - 1, true), slots + 1);
-    assert_int_equal(unread_messages("skylake", 0, false), slots + 1);
 }
 
 static void a_peer_that_is_creating_its_area_is_not_lost(void **state)
@@ -144,7 +126,7 @@ static void a_small_one_may_go_by_the_ring(void **state)
     for (uint32_t k = 0; k < 3; k++) {
         const size_t bytes = k < 2 ? HKI_SHM_SMALL : HKI_SHM_OVERFLOW + 1;
         write_message(payload, bytes, 0, k);
-        from->streams = k == 1;
+        from->stores = k % 3;
         assert_int_equal(from->ops->send(from, both, 2, payload, bytes, k), HKI_GO);
         for (uint32_t r = 1; r <= 2; r++) {
             hki_port *at = w.port[r];
@@ -182,7 +164,7 @@ static void the_ring_is_written_past_the_caches_if_told(void **state)
     hki_places places = {.at = at};
     hki_port *p = w.port[0];
     for (int streams = 0; streams < 2; streams++) {
-        p->streams = streams;
+        p->stores = streams ? HKI_STREAMING_STORES : HKI_VECTOR_STORES;
         assert_int_equal(
             p->ops->reserve(p, &(hki_outgoing){.peers = &to, .n = 1, .bytes = SLOT}, &places),
             HKI_GO);
@@ -584,7 +566,7 @@ static void a_cell_is_not_trusted(void **state)
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(a_ring_limit_spares_the_slots_and_eager_messages),
+        cmocka_unit_test(a_writer_runs_ahead_and_its_marks_settle),
         OF_TWO(sizes_of_all_kinds_arrive_in_order),
         OF_TWO(a_peer_that_is_creating_its_area_is_not_lost),
         OF_TWO(a_small_one_needs_one_call_at_each_end),

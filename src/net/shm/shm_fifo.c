@@ -7,6 +7,8 @@
 #include <string.h>
 
 #define COPIES_BYTES 512 /* of all copies, up to which a message is written for each reader */
+/* That are mapped at once. Short messages use no more of a ring, which saves page faults. */
+#define BATCH_LINES ((size_t)(64 << 10) / HKI_LINE)
 
 /* Returns whether the owner of the status block uses this channel after a failure. */
 static bool outlasts_failure(const shm_port *p, const hki_bulletin *b)
@@ -86,26 +88,25 @@ static inline bool reclaim(shm_port *p, payload_ring *ring)
 uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touched, uint64_t end,
                             bool write)
 {
-    const uint64_t to = hki_min(p->ring_lines, hki_round_up(end, HKI_SHM_RING / 4 / HKI_LINE));
+    const uint64_t to = hki_min(p->ring_lines, hki_round_up(end, BATCH_LINES));
     hki_populate((uint8_t *)(uintptr_t)ring + touched * HKI_LINE, (to - touched) * HKI_LINE, write);
     return to;
 }
 
 /* Room for n lines in one piece, at the head or, if they would wrap, at the ring's beginning.
  * false: readers have to go on first. */
-bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n, bool is_limited)
+bool hki_shm_make_room(shm_port *p, payload_ring *ring, uint64_t n)
 {
     const uint64_t size = p->ring_lines;
     HKI_DEBUG_ASSERT(n <= size);
-    if ((ring->head & (size - 1)) >= p->usual_lines) {
+    if ((ring->head & (size - 1)) >= hki_min(p->usual_lines, hki_max(8 * n, BATCH_LINES))) {
         /* back to memory that was used before, as soon as all was read */
         while (ring->first != ring->last && reclaim(p, ring)) {
         }
         if (ring->first == ring->last) ring->head = hki_round_up(ring->head, size);
     }
     const uint64_t at = ring->head & (size - 1);
-    const uint64_t limit = is_limited ? hki_min(size, p->area->ring_limit / HKI_LINE) : size;
-    const uint64_t begin = at + n > limit ? ring->head + size - at : ring->head;
+    const uint64_t begin = at + n > size ? ring->head + size - at : ring->head;
     while (ring->first != ring->last &&
            (ring->last - ring->first == PARCELS ||
             begin + n - ring->parcels[ring->first % PARCELS].begin > size))
@@ -159,8 +160,8 @@ static __attribute__((noinline)) bool send_by_ring(shm_port *p, const uint32_t *
                                                    uint64_t fingerprint)
 {
     payload_ring *ring = p->pairs[peers[0]].ring_out;
-    if (!hki_shm_make_room(p, ring, lines_for(bytes), !is_p2p(p))) return false;
-    (p->port.streams ? hki_copy_streaming : hki_copy)(head_of(p, ring), payload, bytes);
+    if (!hki_shm_make_room(p, ring, lines_for(bytes))) return false;
+    hki_copy_by(p->port.stores, head_of(p, ring), payload, bytes);
     commit_ring(
         p, &(hki_outgoing){.peers = peers, .n = n, .bytes = bytes, .fingerprint = fingerprint});
     return true;
@@ -197,13 +198,13 @@ static __attribute__((noinline)) bool inject_by_ring(shm_port *p, uint32_t peer,
 {
     payload_ring *ring = p->pairs[peer].ring_out;
     const size_t total = header_bytes + bytes;
-    if (!hki_shm_make_room(p, ring, lines_for(total), false)) return false;
+    if (!hki_shm_make_room(p, ring, lines_for(total))) return false;
     uint8_t *to = head_of(p, ring);
-    if (p->port.streams && header_bytes < HKI_LINE) {
+    if (p->port.stores == HKI_STREAMING_STORES && header_bytes < HKI_LINE) {
         hki_copy_streaming_message(to, header, header_bytes, payload, bytes);
     } else {
         copy_words(to, header, header_bytes);
-        hki_copy(to + header_bytes, payload, bytes);
+        hki_copy_by(p->port.stores, to + header_bytes, payload, bytes);
     }
     commit_ring(
         p, &(hki_outgoing){.peers = &peer, .n = 1, .bytes = total, .fingerprint = fingerprint});

@@ -23,10 +23,9 @@ static hki_go reserve(hki_port *port, const hki_outgoing *o, hki_places *places)
     if (!travels_beside(o)) {
         if (o->lent || o->ordinal) return hki_shm_reserve_outside(p, o, places);
         payload_ring *ring = ring_for(p, o);
-        if (!hki_shm_make_room(p, ring, lines_for(o->bytes), !is_p2p(p) || o->stored))
-            return HKI_NOT_YET;
+        if (!hki_shm_make_room(p, ring, lines_for(o->bytes))) return HKI_NOT_YET;
         places->at[0] = head_of(p, ring);
-        places->cached = !port->streams;
+        places->cached = port->stores != HKI_STREAMING_STORES;
         return HKI_GO;
     }
     const pair *q = &p->pairs[o->peers[0]];
@@ -214,8 +213,7 @@ static void open_rings(shm_port *p, uint8_t *base)
     const hki_shm_area *a = p->area;
     const uint32_t n = is_p2p(p) ? hki_shm_local_index(a, p->port.ranks) : 1;
     p->ring_lines = (is_p2p(p) ? a->p2p_ring_bytes : a->ring_bytes) / HKI_LINE;
-    /* Collectives alternate between two channels, and sends have only one. */
-    p->usual_lines = (is_p2p(p) ? 2 : 1) * a->ring_usual / HKI_LINE;
+    p->usual_lines = HKI_SHM_RING / (a->shape.oversubscribed && !is_p2p(p) ? 8 : 4) / HKI_LINE;
     p->max_bytes = p->port.slot_bytes + (is_p2p(p) ? HKI_INJECT_HEADER : 0);
     for (uint32_t i = 0; i < n; i++) {
         p->rings[i].base = ring_of(p, base, i);
@@ -246,7 +244,7 @@ hki_port *hki_shm_port(hki_shm_area *a, uint32_t channel)
     p->worker = worker;
     p->port.per_peer_bytes = hki_min(s->slot_bytes, HKI_SHM_OVERFLOW);
     if (is_p2p(p)) {
-        p->port.slot_bytes = hki_min(hki_max(s->slot_bytes, s->eager_bytes), HKI_SHM_P2P_RING / 2);
+        p->port.slot_bytes = hki_min(s->slot_bytes, HKI_SHM_P2P_RING / 2);
         p->port.small_bytes = p->port.per_peer_bytes = p->port.slot_bytes;
     }
     for (uint32_t r = 0; r < s->ranks; r++) {

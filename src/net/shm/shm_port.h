@@ -88,7 +88,7 @@ typedef struct shm_port {
 
 /* ---- shm_fifo.c */
 bool hki_shm_find_peer_area(shm_port *, uint32_t peer);
-bool hki_shm_make_room(shm_port *, payload_ring *, uint64_t n, bool is_limited);
+bool hki_shm_make_room(shm_port *, payload_ring *, uint64_t n);
 bool hki_shm_passed(shm_port *p, uint32_t peer, uint32_t seq);
 uint64_t hki_shm_touch_ring(const shm_port *p, const uint8_t *ring, uint64_t touched, uint64_t end,
                             bool write);

@@ -88,9 +88,7 @@ hki_go hki_shm_reserve_outside(shm_port *p, const hki_outgoing *o, hki_places *p
     if (o->lent && o->bytes >= HKI_SHM_LENT) lend(p, o);
     /* Even what is lent or put takes its turn among the parcels. */
     const bool needs_no_room = p->lent_at && p->lent_by == LENT;
-    if (!hki_shm_make_room(p, ring, needs_no_room ? 0 : lines_for(o->bytes),
-                           !p->lent_at && !is_p2p(p)))
-        return HKI_NOT_YET;
+    if (!hki_shm_make_room(p, ring, needs_no_room ? 0 : lines_for(o->bytes))) return HKI_NOT_YET;
     const uint32_t put = find_posted(p, o, places->at + 1);
     if (put == o->n || p->lent_at) { /* no copy of ours */
         memmove(places->at, places->at + 1, put * sizeof *places->at);
@@ -100,7 +98,7 @@ hki_go hki_shm_reserve_outside(shm_port *p, const hki_outgoing *o, hki_places *p
     }
     places->at[0] = head_of(p, ring);
     places->n = 1 + put;
-    places->cached = p->port.streams ? 0 : o->bypasses ? 1 : places->n;
+    places->cached = p->port.stores == HKI_STREAMING_STORES ? 0 : o->bypasses ? 1 : places->n;
     return HKI_GO;
 }
 

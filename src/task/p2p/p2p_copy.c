@@ -10,8 +10,7 @@
 
 #include "os/os.h"
 
-#define COLD_BYTES ((size_t)2 << 20) /* the first pass through a ring has page faults */
-#define SIZES 5                      /* from HKI_P2P_TIMED_BYTES, by powers of 8 */
+#define SIZES 5 /* from HKI_P2P_TIMED_BYTES, by powers of 8 */
 
 static hki_trial *trial_of(const hki_p2p_peer *peer, const hki_transfer *x, size_t bytes)
 {
@@ -23,13 +22,16 @@ static hki_trial *trial_of(const hki_p2p_peer *peer, const hki_transfer *x, size
 void hki_p2p_copy_choose(const hki_tasks *tasks, hki_p2p_peer *peer, hki_transfer *x, size_t bytes,
                          bool cma)
 {
-    const unsigned ways = 1U << HKI_WAY_RING | (unsigned)hki_copy_streams() << HKI_WAY_STREAMED |
-                          (unsigned)cma << HKI_WAY_FETCHED;
+    const unsigned ways = hki_ways_possible(cma);
     if (tasks->ways.mode == HKI_COPY_BY_RING || ways == 1U << HKI_WAY_RING) return;
     if (!peer->trials) peer->trials = hki_alloc(sizeof *peer->trials * 2 * SIZES);
     if (!peer->trials) return;
     hki_trial *trial = trial_of(peer, x, bytes);
-    if (!trial->calls) trial->bout = 1 + COLD_BYTES / bytes;
+    if (!trial->calls) {
+        const hki_way guess = hki_ways_guess(tasks, HKI_BROADCAST, bytes, ways);
+        hki_trial_begin(trial, bytes, guess != HKI_WAY_UNKNOWN);
+        trial->best = guess;
+    }
     const hki_way tried = hki_trial_next(trial, ways);
     if (tried) x->timed_ns = hki_now_ns();
     x->way = tried ? tried : ways >> trial->best & 1 ? trial->best : HKI_WAY_RING;
@@ -54,8 +56,7 @@ void hki_p2p_copy_begin(hki_p2p_peer *peer, hk_request *t)
                    (!peer->local || tasks->engine->shares_memory || mode == HKI_COPY_ONCE) &&
                    port->ops->lendable(port, t->in, t->in_bytes, mode == HKI_COPY_ONCE);
     if (x->zero_copy || !peer->local || t->in_bytes < HKI_P2P_TIMED_BYTES) return;
-    const bool cma = may_lend && mode == HKI_COPY_MEASURED &&
-                     t->in_bytes >= hki_copy_profile_in_use()->cma_bytes;
+    const bool cma = may_lend && mode == HKI_COPY_MEASURED && t->in_bytes >= HKI_CMA_BYTES;
     hki_p2p_copy_choose(tasks, peer, x, t->in_bytes, cma);
 }
 

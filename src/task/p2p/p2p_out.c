@@ -103,7 +103,7 @@ static HKI_INLINED bool put_records(hki_tasks *tasks, hki_p2p_peer *peer, answer
     if (last) hki_record_put(header + bytes_of(a), *last);
     hki_transfer x = {.kind = HKI_RECORD_EAGER};
     if (n >= HKI_P2P_TIMED_BYTES && peer->local) hki_p2p_copy_choose(tasks, peer, &x, n, false);
-    peer->port->streams = x.way == HKI_WAY_STREAMED;
+    peer->port->stores = hki_way_stores(x.way);
     publish_sending(tasks);
     if (!hki_port_inject(peer->port, peer->rank, header,
                          bytes_of(a) + (last ? HKI_RECORD_BYTES : 0), payload, n,
@@ -170,7 +170,7 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
                       .bytes = hki_min(left, piece_bytes(peer, t)),
                       .fingerprint = hki_piece_fingerprint(&tasks->p2p, x->ordinal)};
     if (!x->way) hki_p2p_copy_begin(peer, t);
-    port->streams = x->way == HKI_WAY_STREAMED;
+    port->stores = hki_way_stores(x->way);
     o.stored = x->kind == HKI_RECORD_ANNOUNCE && (x->zero_copy || peer->local);
     o.marked = o.stored && x->timed_ns; /* so its time includes the receiver's copy */
     if (x->zero_copy) {
@@ -183,7 +183,7 @@ static bool put_piece(hki_tasks *tasks, hki_p2p_peer *peer, hk_request *t)
     void *at[2];
     hki_places places = {.at = at};
     if (!from || port->ops->reserve(port, &o, &places) != HKI_GO) return false;
-    if (places.n) (places.cached ? hki_copy : hki_copy_streaming)(at[0], from, o.bytes);
+    if (places.n) hki_copy_by(port->stores, at[0], from, o.bytes);
     publish_sending(tasks);
     const uint64_t mark = port->ops->commit(port, &o);
     peer->optional_last = peer->optional_if_cancelled = 0;

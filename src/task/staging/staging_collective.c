@@ -330,7 +330,7 @@ static bool begin_next_run(hk_request *t)
     else if (!begin_window(t))
         return false;
     if (HKI_UNLIKELY(tasks->stats != NULL) && !t->started) t->record.started_ns = hki_now_ns();
-    t->run.port->streams = false;
+    t->run.port->stores = HKI_VECTOR_STORES;
     t->started = w->running = true;
     if (tasks->executor == HKI_EVENT) hki_run_hand_over(&t->run);
     return true;
