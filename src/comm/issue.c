@@ -7,7 +7,9 @@
 #include "plan/reduction.h"
 #include "task/staging/staging.h"
 
-#define LAZY_P2P_TASKS 8 /* with more, each call makes progress on them */
+#define LAZY_P2P_TASKS 8 /* with more, calls make progress on them */
+/* Between hosts, only one in so many does. Their grants then share a message and its system call. */
+#define REMOTE_P2P_BATCH 8
 
 hki_group **hki_group_at(hk_comm *comm)
 {
@@ -66,8 +68,10 @@ static void start(hk_comm *comm, hk_request *t, bool blocking)
     if (t->kind == HKI_TASK_COLLECTIVE)
         return lazy ? hki_task_post(tasks, t) : hki_task_run_channel(tasks, t->channel);
     if (t->kind == HKI_TASK_SEND) hki_p2p_start_send(t);
-    if (blocking ? comm->engine->sleepers : !lazy || tasks->p2p.open > LAZY_P2P_TASKS)
-        hki_p2p_pump(tasks);
+    const bool has_many = tasks->p2p.open > LAZY_P2P_TASKS;
+    if (has_many && !blocking && !t->done && tasks->routes->remote && t->id % REMOTE_P2P_BATCH)
+        return;
+    if (blocking ? comm->engine->sleepers : !lazy || has_many) hki_p2p_pump(tasks);
 }
 
 hk_status hki_issue(hk_comm *comm, hk_request *t, hk_request **request)

@@ -30,6 +30,7 @@ typedef struct policy {
 #define POLL_MAX_US 500
 #define STORE_VISIBLE_US 100 /* far longer than a store stays in the buffer of its CPU */
 #define FUTEX_US 100
+#define MAX_FUTEX_US 1000 /* while the caller makes a call in every FUTEX_US */
 #define FUTEX_SLEEPS 8 /* until it waits for the lock after all */
 
 /* With sockets each spin is a system call of about 0.3 us. 150 of them take 50 us, a little more
@@ -135,15 +136,21 @@ static uint64_t calls_of(const hki_engine *e) { return e->recorder.record->heade
 /* The progress thread beside a caller whose calls come one after another. To sleep in epoll would
  * let every message ring the bell, and to insist on the lock would make the caller wake somebody at
  * each call: it looks in now and then instead. */
-static void sleep_on_futex(hki_engine *e)
+static void sleep_on_futex(hki_engine *e, uint64_t us)
 {
     hki_lock_give(&e->lock);
     const uint32_t work = atomic_load(&e->thread.work);
     for (int k = 0; k < FUTEX_SLEEPS; k++) {
-        hki_futex_wait(&e->thread.work, work, FUTEX_US);
+        hki_futex_wait(&e->thread.work, work, us);
         if (hki_lock_try(&e->lock)) return;
     }
     hki_lock_take(&e->lock);
+}
+
+/* A caller whose calls are that dense makes progress itself, and each look preempts it. */
+static uint64_t next_futex_us(uint64_t last_us, uint64_t calls)
+{
+    return last_us && calls * FUTEX_US > last_us ? hki_min(2 * last_us, MAX_FUTEX_US) : FUTEX_US;
 }
 
 /* Have the CPU, and the lock. */
@@ -256,7 +263,7 @@ static bool drive(hki_engine *e, const policy most, waiter *w, gap *g)
     bool (*const done)(void *) = w->done;
     void *const arg = w->arg;
     const uint64_t give_up_us = w->give_up_us;
-    uint64_t calls = 0;
+    uint64_t calls = 0, futex_us = 0;
     uint32_t idle = 0, busy = 0;
     uint64_t seen = e->progress;
     /* Endpoints of a few ranks read the awaited socket without asking which ones are ready. */
@@ -281,8 +288,9 @@ static bool drive(hki_engine *e, const policy most, waiter *w, gap *g)
         } else if (idle < p.spins + p.yields) {
             if (yield_and_check(e, g, give_up_us) && idle > p.spins) idle--;
         } else if (p.in_background && calls != calls_of(e)) {
+            futex_us = next_futex_us(futex_us, calls_of(e) - calls);
             calls = calls_of(e);
-            sleep_on_futex(e);
+            sleep_on_futex(e, futex_us);
         } else {
             g->slept = true;
             sleep_in_epoll(e, done, arg, idle - p.spins - p.yields, give_up_us);
@@ -311,7 +319,7 @@ static bool drive(hki_engine *e, const policy most, waiter *w, gap *g)
             /* A yield is too short for a thread on another CPU to wake and take the lock. */
             if (HKI_UNLIKELY(hki_lock_wanted(&e->lock))) {
                 if (turns_passive(e, w)) return wait_passively(e, w);
-                (e->paused_region ? sleep_on_futex : yield_cpu)(e);
+                e->paused_region ? sleep_on_futex(e, FUTEX_US) : yield_cpu(e);
             }
             if (++busy % CHECK_EVERY == 0) hki_engine_check(e, hki_now_us());
             if (give_up_us != UINT64_MAX && hki_now_us() >= give_up_us + GRACE_US) return false;
