@@ -114,6 +114,18 @@ hki_region_end hki_workers_run(hki_workers *w, const hki_region *region)
     }
 }
 
+void hki_workers_run_pair(void *workers, bool (*advance)(void *, uint32_t), void *arg,
+                          bool has_work)
+{
+    hki_workers_start(workers, 2);
+    hki_workers_run(workers, &(hki_region){.advance = advance,
+                                           .arg = arg,
+                                           .items = 2,
+                                           .threads = 2,
+                                           .advances = UINT16_MAX,
+                                           .has_work = has_work});
+}
+
 uint64_t hki_workers_cpu_ns(const hki_workers *w)
 {
     uint64_t ns = 0;

@@ -45,6 +45,9 @@ typedef enum hki_region_end {
 void hki_workers_start(hki_workers *, uint32_t threads);
 /* Advances the items until none moves, or the region ends. No worker runs once it has returned. */
 hki_region_end hki_workers_run(hki_workers *, const hki_region *);
+/* Implements hki_worker_pair. */
+void hki_workers_run_pair(void *workers, bool (*advance)(void *, uint32_t), void *arg,
+                          bool has_work);
 /* Returns whether a region is running. It needs no lock. */
 static inline bool hki_workers_are_busy(hki_workers *w) { return atomic_load(&w->inside); }
 /* Returns the CPU time of all workers so far. */

@@ -24,8 +24,16 @@ typedef enum hki_reach {
 /* Ranks exchange these numbers during bootstrap: never change or reuse one. */
 enum { HKI_TRANSPORT_AUTO = 0, HKI_TRANSPORT_SHM = 1, HKI_TRANSPORT_TCP = 2, HKI_TRANSPORT_IB = 3 };
 
+/* Advances items 0 and 1 on up to two threads until neither moves, as an hki_region does. The
+ * caller holds the engine's lock, and is in no region. */
+typedef struct hki_worker_pair {
+    void (*run)(void *context, bool (*advance)(void *arg, uint32_t item), void *arg, bool has_work);
+    void *context;
+} hki_worker_pair;
+
 /* The per-process context of the control plane or a transport. The engine sets `next` to `jobs`. */
 typedef struct hki_end {
+    hki_worker_pair workers; /* `run` is NULL if the owner has none to offer */
     const struct hki_end_ops *ops;
     struct hki_end *next;
     bool here;     /* only for ranks on this machine */

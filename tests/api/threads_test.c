@@ -116,6 +116,36 @@ static void auto_follows_the_share_of_the_cpus(void **state)
     }
 }
 
+/* Only rank 1 has a second thread. */
+static int cipher_body(int rank, int ranks, int out)
+{
+    enum { LENGTH = 1000003 };
+    static int32_t sent[LENGTH], received[LENGTH];
+    set("HOCKET_THREADS", 1 + rank);
+    setenv("HOCKET_SECURITY", "private", 1);
+    setenv("HOCKET_TRANSPORT", "tcp", 1);
+    setenv("HOCKET_LOSSLESS", "off", 1);
+    unsetenv("HOCKET_SLOT_BYTES");
+    hk_comm *comm = join(out);
+    for (int round = 0; round < 4; round++) {
+        hk_request *request;
+        for (int i = 0; i < LENGTH; i++)
+            sent[i] = i + round + rank;
+        REQUIRE(!hk_recv(received, LENGTH, HK_I32, !rank, comm, NULL, &request));
+        REQUIRE(!hk_send(sent, LENGTH, HK_I32, !rank, comm, NULL, NULL) && !hk_wait(&request));
+        for (int i = 0; i < LENGTH; i++)
+            REQUIRE(received[i] == i + round + !rank);
+    }
+    REQUIRE(workers(comm) == (uint32_t)rank);
+    return finish_rank(comm);
+}
+
+static void a_worker_encrypts_sends_and_receives(void **state)
+{
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
+    expect_job(2, cipher_body, FINE, NULL);
+}
+
 /* ---- Shortages */
 
 static int no_thread_body(int rank, int ranks, int out)
@@ -424,6 +454,7 @@ int main(void)
         cmocka_unit_test(groups_share_the_workers_of_unequal_ranks),
         cmocka_unit_test(auto_needs_a_program_with_a_thread),
         cmocka_unit_test(auto_follows_the_share_of_the_cpus),
+        cmocka_unit_test(a_worker_encrypts_sends_and_receives),
         cmocka_unit_test(runs_without_threads),
         cmocka_unit_test(runs_without_sockets),
         cmocka_unit_test(runs_without_memory),

@@ -271,6 +271,18 @@ bool hki_link_attach(hki_link *l, hki_tcp_comm *c)
     return true;
 }
 
+void hki_link_on_up(hki_link *l)
+{
+    const hki_tcp_comm *c = l->comm;
+    l->state = HKI_UP;
+    l->up_serial = l->hello.serial;
+    hki_tunnel_offer(l);
+    /* A worker channel has its own thread already. */
+    if (l->seal && l->channel < c->shape.channels && l->tcp->end.workers.run &&
+        c->peers[c->shape.rank]->threads.count > 1)
+        hki_seal_use_workers(l->seal, l->out, &l->tcp->end.workers);
+}
+
 void hki_link_greet(hki_link *l, uint32_t welcome)
 {
     hki_hello h = l->hello;
@@ -498,15 +510,13 @@ static bool answered(hki_link *l)
         if (meant && l->extra) l->state = HKI_CLOSED;
         return false;
     } /* somebody else: the next address is tried (tcp_link_open.c) */
-    l->state = HKI_UP;
-    l->up_serial = l->hello.serial;
+    hki_link_on_up(l);
     l->since_us = hki_now_us();
     /* Any limit makes the kernel spread a window over its round trip. Bursts would delay the
      * acknowledgements of the opposite direction, and so end its slow start early. */
     if ((l->channel == HKI_BULK_CHANNEL || l->is_worker) && hki_tcp_least_rtt_us(l->fd) >= PACED_US)
         hki_tcp_tune(l->fd, UINT64_MAX - 1);
     if (!l->carrier) hki_link_record_success(l);
-    hki_tunnel_offer(l);
     if (l->is_shared && !l->q_used) /* any frame lets the peer use it */
         hki_link_note(l, &(hki_frame){.kind = HKI_FRAME_CREDIT, .extra = l->credits.released},
                       NULL);

@@ -181,8 +181,7 @@ static inline uint8_t **hki_link_compressed(const hki_link *l, hki_tcp_comm *c)
 
 /* ---- tcp_link.c */
 void hki_link_notify(hki_link *, hki_link_event);
-/* Returns a link without a socket, or NULL. */
-hki_link *hki_link_alloc(hki_tcp *);
+hki_link *hki_link_alloc(hki_tcp *); /* without a socket; NULL without memory */
 /* Watches fd, which is the link's from here on. NULL without memory or if it cannot be watched: fd
  * is still the caller's. */
 hki_link *hki_link_new(hki_tcp *, int fd);
@@ -192,8 +191,7 @@ void hki_link_free(hki_link *);
  * its communicator. A hello that is read on an accepted link is answered at once. */
 bool hki_link_read(hki_link *);
 bool hki_link_write(hki_link *);
-/* Handles what the inbox of a tunnel has. */
-void hki_link_parse(hki_link *);
+void hki_link_parse(hki_link *); /* handles what the inbox of a tunnel has */
 /* Handles the error with which a read has failed. */
 void hki_link_on_end(hki_link *, ssize_t error);
 /* Closing over unread bytes would reset the connection, and could discard the goodbye. */
@@ -219,6 +217,8 @@ void hki_link_greet(hki_link *, uint32_t welcome);
 /* Makes the link one of the communicator's. false: no memory or too many streams, and it still
  * belongs to none. */
 bool hki_link_attach(hki_link *, hki_tcp_comm *);
+/* Sets up a link whose socket has just been welcomed. */
+void hki_link_on_up(hki_link *);
 /* Must precede a change of its state. */
 void hki_link_unpark(hki_link *);
 

@@ -95,10 +95,8 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
     if (!l->carrier) hki_tcp_tune(l->fd, 0);
     hki_link_greet(l, 1);
     if (l->fd < 0) return;
-    l->state = HKI_UP;
-    l->up_serial = l->hello.serial;
+    hki_link_on_up(l);
     if (!l->carrier) hki_link_record_source(l);
-    hki_tunnel_offer(l);
     hki_link_notify(l, HKI_LINK_GREETED);
     hki_link_write(l);
 }

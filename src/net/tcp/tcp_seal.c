@@ -11,6 +11,22 @@
 #define TEXT 131072
 #define AHEAD 20480 /* bytes that are read before the length of a record is known */
 #define LARGE 16384 /* bytes of text whose copy costs more than another record */
+#define BATCH 4     /* records that two threads share between two wakeups */
+#define BATCH_BYTES (BATCH * HKI_SEAL_BUFFER(TEXT))
+
+enum { SOCKET_ITEM, CIPHER_ITEM };
+
+/* The state of one hki_worker_pair.run. The socket's thread has one end of the seal's buffer, and
+ * the cipher's has the other. */
+typedef struct batch {
+    hki_seal *seal;
+    int fd;
+    uint8_t *text;
+    size_t bytes, done;   /* of the text */
+    _Atomic size_t ready; /* where the bytes end that the producer has put into the buffer */
+    ssize_t socket_error;
+    bool has_failed; /* the cipher */
+} batch;
 
 /* Replaces the key by one that is derived from it, and is used for this cipher only. */
 static void next_key(const hki_seal *s, hki_seal_direction *d)
@@ -82,11 +98,22 @@ void hki_seal_free(hki_seal *s)
     if (!s) return;
     hki_aead_free(s->out.aead);
     hki_aead_free(s->in.aead);
+    if (s->out.workers) hki_free(s->out.buffer);
+    if (s->in.workers) hki_free(s->in.buffer);
     if (remove_leak_roots) remove_leak_roots(s, sizeof *s);
     const size_t bytes = mapping_bytes(s->max_text_bytes);
     /* A small seal's buffers have held the job's key. Wiping a link's would fault them in. */
     explicit_bzero(s, s->max_text_bytes == TEXT ? sizeof *s : bytes);
     hki_unmap(s, bytes);
+}
+
+void hki_seal_use_workers(hki_seal *s, bool outgoing, const hki_worker_pair *workers)
+{
+    hki_seal_direction *d = outgoing ? &s->out : &s->in;
+    uint8_t *buffer = d->workers ? NULL : hki_alloc_unset(BATCH_BYTES);
+    if (!buffer) return;
+    d->buffer = memcpy(buffer, d->buffer, d->to);
+    d->workers = workers;
 }
 
 size_t hki_seal_unsent(const hki_seal *s) { return s->out.to - s->out.from; }
@@ -114,6 +141,37 @@ static bool append_record(hki_seal *s, const void *a, size_t an, const void *b, 
     return true;
 }
 
+static bool advance_write(void *arg, uint32_t item)
+{
+    batch *b = arg;
+    hki_seal_direction *d = &b->seal->out;
+    if (item == SOCKET_ITEM) {
+        const size_t unsent = atomic_load(&b->ready) - d->from;
+        if (!unsent || b->socket_error) return false;
+        const ssize_t n = hki_sock_write(b->fd, d->buffer + d->from, unsent);
+        if (n < 0) b->socket_error = n;
+        if (n > 0) d->from += (size_t)n;
+        return n > 0;
+    }
+    const size_t n = hki_min(b->bytes - b->done, TEXT);
+    if (!n || b->has_failed) return false;
+    b->has_failed = !append_record(b->seal, b->text + b->done, n, NULL, 0);
+    b->done += n;
+    atomic_store(&b->ready, d->to);
+    return true;
+}
+
+/* Encrypts up to a batch of the payload, and sends what the socket takes. */
+static ssize_t write_batch(hki_seal *s, int fd, const void *payload, size_t bytes)
+{
+    hki_seal_direction *d = &s->out;
+    batch b = {.seal = s, .fd = fd, .text = (uint8_t *)payload};
+    b.bytes = hki_min(bytes, (size_t)BATCH * TEXT);
+    d->workers->run(d->workers->context, advance_write, &b, true);
+    if (b.has_failed || b.socket_error) d->from = d->to;
+    return b.has_failed ? -EIO : b.socket_error ? b.socket_error : (ssize_t)b.done;
+}
+
 ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const void *b, size_t bn)
 {
     hki_seal_direction *d = &s->out;
@@ -123,12 +181,17 @@ ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const voi
         return r < 0 ? r : 0;
     }
     if (!an && !bn) return 0;
+    if (!bn) b = a, bn = an, an = 0;
     /* A header in a record of its own lets the peer decrypt the payload into its destination. */
     const size_t header = an <= HKI_SEAL_HEADER && bn > LARGE ? an : 0;
     const size_t first = hki_min(an - header, s->max_text_bytes);
     const size_t second = hki_min(bn, s->max_text_bytes - first);
     d->from = d->to = 0;
     if (header && !append_record(s, a, header, NULL, 0)) return -EIO;
+    if (d->workers && !first && bn >= 2 * TEXT) {
+        const ssize_t n = write_batch(s, fd, b, bn);
+        return n < 0 ? n : (ssize_t)header + n;
+    }
     if (!append_record(s, a, first, b, second)) return -EIO;
     const ssize_t r = hki_sock_write(fd, d->buffer, d->to); /* what remains is sent later */
     d->from = r < 0 ? d->to : (size_t)r;
@@ -138,10 +201,10 @@ ssize_t hki_seal_write2(hki_seal *s, int fd, const void *a, size_t an, const voi
 }
 
 /* The bytes of the next record. 0: its length has not come; SIZE_MAX: it is none. */
-static size_t next_record(const hki_seal *s)
+static size_t next_record(const hki_seal *s, size_t to)
 {
     const hki_seal_direction *d = &s->in;
-    if (d->to - d->from < LENGTH) return 0;
+    if (to - d->from < LENGTH) return 0;
     const uint32_t text = hki_get32(d->buffer + d->from);
     return text && text <= s->max_text_bytes ? LENGTH + text + HKI_TAG : SIZE_MAX;
 }
@@ -153,7 +216,15 @@ static bool is_there(const hki_seal *s, size_t record)
 
 bool hki_seal_unread(const hki_seal *s)
 {
-    return s->text < s->text_end || is_there(s, next_record(s));
+    return s->text < s->text_end || is_there(s, next_record(s, s->in.to));
+}
+
+static void move_to_front(hki_seal_direction *d)
+{
+    if (!d->from) return;
+    memmove(d->buffer, d->buffer + d->from, d->to - d->from);
+    d->to -= d->from;
+    d->from = 0;
 }
 
 /* Reads until a whole record is there. 1, 0 if it would block, or -errno. Of a large one it reads
@@ -162,14 +233,11 @@ static ssize_t receive(hki_seal *s, int fd)
 {
     hki_seal_direction *d = &s->in;
     for (;;) {
-        const size_t record = next_record(s);
+        const size_t record = next_record(s, d->to);
         if (record == SIZE_MAX) return -EBADMSG;
         if (is_there(s, record)) return 1;
-        if (d->from) {
-            memmove(d->buffer, d->buffer + d->from, d->to - d->from);
-            d->to -= d->from;
-            d->from = 0;
-        }
+        if (s->read_error) return s->read_error;
+        move_to_front(d);
         const size_t most = hki_max(record + LENGTH, hki_min(AHEAD, s->max_text_bytes));
         const ssize_t n = hki_sock_read(fd, d->buffer + d->to, most - d->to);
         if (n <= 0) return n;
@@ -177,22 +245,68 @@ static ssize_t receive(hki_seal *s, int fd)
     }
 }
 
+/* Decrypts the next record, which is there, to `to`. */
+static bool take_record(hki_seal *s, uint8_t *to)
+{
+    hki_seal_direction *d = &s->in;
+    uint8_t *record = d->buffer + d->from;
+    const size_t text = hki_get32(record);
+    if (!take_nonce(s, d) ||
+        !hki_aead_decrypt(d->aead, NULL, (struct iovec){record, LENGTH}, record + LENGTH, text, to))
+        return false;
+    d->from += LENGTH + text + HKI_TAG;
+    return true;
+}
+
+/* Errors of the socket wait for the next read, since the bytes before them count. */
+static bool advance_read(void *arg, uint32_t item)
+{
+    batch *b = arg;
+    hki_seal_direction *d = &b->seal->in;
+    if (item == SOCKET_ITEM) {
+        const size_t end = b->bytes + (b->bytes + TEXT - 1) / TEXT * (LENGTH + HKI_TAG) + LENGTH;
+        if (d->to >= end || b->socket_error) return false;
+        const ssize_t n = hki_sock_read(b->fd, d->buffer + d->to,
+                                        hki_min(end - d->to, HKI_SEAL_BUFFER(TEXT)));
+        if (n < 0) b->socket_error = n;
+        if (n > 0) atomic_store(&b->ready, d->to += (size_t)n);
+        return n > 0;
+    }
+    const size_t ready = atomic_load(&b->ready), record = next_record(b->seal, ready);
+    if (b->has_failed || !record || record > ready - d->from) return false;
+    const size_t text = record - LENGTH - HKI_TAG;
+    if (text > b->bytes - b->done) return false;
+    b->has_failed = !take_record(b->seal, b->text + b->done);
+    b->done += text;
+    return true;
+}
+
+/* Returns the bytes of the whole records that it could decrypt to `to`, or -EBADMSG. */
+static ssize_t read_batch(hki_seal *s, int fd, void *to, size_t bytes)
+{
+    hki_seal_direction *d = &s->in;
+    move_to_front(d);
+    batch b = {.seal = s, .fd = fd, .text = to, .ready = d->to};
+    b.bytes = hki_min(bytes, (size_t)BATCH * TEXT);
+    d->workers->run(d->workers->context, advance_read, &b, false);
+    if (b.socket_error) s->read_error = b.socket_error;
+    return b.has_failed ? -EBADMSG : (ssize_t)b.done;
+}
+
 ssize_t hki_seal_read(hki_seal *s, int fd, void *bytes, size_t n)
 {
     hki_seal_direction *d = &s->in;
     if (s->text == s->text_end) {
-        const ssize_t r = receive(s, fd);
+        ssize_t r = d->workers && n >= 2 * TEXT && !s->read_error ? read_batch(s, fd, bytes, n) : 0;
+        if (r) return r;
+        r = receive(s, fd);
         if (!r) set_nonce(s, d);
         if (r <= 0) return r;
-        uint8_t *record = d->buffer + d->from, *sealed = record + LENGTH;
-        const size_t text = hki_get32(record);
-        uint8_t *to = text <= n ? bytes
-                                : sealed; /* at once to where it belongs, if all of it does */
-        if (!take_nonce(s, d) ||
-            !hki_aead_decrypt(d->aead, NULL, (struct iovec){record, LENGTH}, sealed, text, to))
-            return -EBADMSG;
-        d->from += LENGTH + text + HKI_TAG;
-        if (to == bytes) return (ssize_t)text;
+        uint8_t *sealed = d->buffer + d->from + LENGTH;
+        const size_t text = hki_get32(sealed - LENGTH);
+        /* At once to where it belongs, if all of it does. */
+        if (!take_record(s, text <= n ? bytes : sealed)) return -EBADMSG;
+        if (text <= n) return (ssize_t)text;
         s->text = (size_t)(sealed - d->buffer);
         s->text_end = s->text + text;
     }

@@ -16,6 +16,7 @@
 #ifndef HKI_TCP_SEAL_H
 #define HKI_TCP_SEAL_H
 
+#include "net/transport.h"
 #include "secure/noise.h"
 
 #include <sys/types.h>
@@ -35,6 +36,7 @@ typedef struct hki_seal_direction {
     hki_aead *aead;
     size_t from, to; /* bytes of the buffer: sealed ones that wait */
     uint8_t *buffer;
+    const hki_worker_pair *workers; /* NULL, or `buffer` is an allocation for several records */
 } hki_seal_direction;
 
 typedef struct hki_seal {
@@ -42,6 +44,7 @@ typedef struct hki_seal {
     size_t max_text_bytes;
     hki_seal_direction out, in;
     size_t text, text_end; /* in.buffer: what was opened and not read yet */
+    ssize_t read_error;    /* that the socket has given behind the bytes of in.buffer */
 } hki_seal;
 
 /* For a connection whose ends have agreed on these keys. NULL without memory. */
@@ -49,6 +52,10 @@ hki_seal *hki_seal_new(hki_cipher, const hki_noise_keys *);
 /* The same with ChaCha20-Poly1305 and small records, in a thirtieth of the memory. */
 hki_seal *hki_seal_new_small(const hki_noise_keys *);
 void hki_seal_free(hki_seal *); /* it may be NULL */
+
+/* From now on, one thread runs the cipher of large payloads in that direction while another uses
+ * the socket. Without memory, nothing changes. */
+void hki_seal_use_workers(hki_seal *, bool outgoing, const hki_worker_pair *);
 
 /* Like hki_sock_write2 and hki_sock_read. -EBADMSG: somebody has changed what was sent. */
 ssize_t hki_seal_write2(hki_seal *, int fd, const void *a, size_t an, const void *b, size_t bn);

@@ -4,12 +4,13 @@
 #include "net/tcp/tcp_seal.h"
 #include "test.h"
 
+#include "engine/workers.h"
 #include "os/os.h"
 #include "secure/libcrypto.h"
 
 #include <errno.h>
 
-enum { MOST = 300000, WIRE = 2 * MOST };
+enum { MOST = 1300000, WIRE = 2 * MOST };
 
 static uint8_t sent[MOST], got[MOST], wire[WIRE];
 
@@ -87,6 +88,52 @@ static void carry_all(hki_cipher of)
 }
 
 static void what_goes_in_comes_out(void **state) { all_ciphers(carry_all); }
+
+static hki_workers workers;
+static const hki_worker_pair pair = {hki_workers_run_pair, &workers};
+
+/* Either end may have a second thread. The key changes in the middle of a batch. */
+static void carry_with_workers(hki_cipher of)
+{
+    static const size_t sizes[] = {100, 262143, 262144 + 64, 524288 + 64, 524289 + 64, MOST};
+    for (int which = 1; which <= 3; which++) {
+        ends e = open_ends(of);
+        e.seal[0]->out.records = e.seal[1]->in.records = HKI_RECORDS_PER_KEY - 30;
+        carry(&e, 5000, 1000);
+        if (which & 1) hki_seal_use_workers(e.seal[0], true, &pair);
+        if (which & 2) hki_seal_use_workers(e.seal[1], false, &pair);
+        for (size_t k = 0; k < HKI_COUNT(sizes); k++) {
+            carry(&e, sizes[k], MOST);
+            carry(&e, sizes[k], 300001);
+        }
+        close_ends(&e);
+    }
+    assert_int_equal(workers.started, 1);
+    hki_workers_stop(&workers);
+    memset(&workers, 0, sizeof workers);
+}
+
+static void a_second_thread_changes_no_byte(void **state) { all_ciphers(carry_with_workers); }
+
+/* The same call takes the last records and meets the error. */
+static void end_a_batch(hki_cipher of)
+{
+    for (int is_changed = 0; is_changed < 2; is_changed++) {
+        ends e = open_ends(of);
+        hki_seal_use_workers(e.seal[1], false, &pair);
+        assert_int_equal(hki_seal_write2(e.seal[0], e.fd[0], sent, 100, NULL, 0), 100);
+        if (is_changed) e.seal[0]->out.has_nonce = false; /* skips one */
+        assert_int_equal(hki_seal_write2(e.seal[0], e.fd[0], sent + 100, 100, NULL, 0), 100);
+        shutdown(e.fd[0], SHUT_WR);
+        assert_int_equal(hki_seal_read(e.seal[1], e.fd[1], got, MOST), is_changed ? -EBADMSG : 200);
+        if (!is_changed) assert_int_equal(hki_seal_read(e.seal[1], e.fd[1], got, MOST), -EPIPE);
+        close_ends(&e);
+    }
+    hki_workers_stop(&workers);
+    memset(&workers, 0, sizeof workers);
+}
+
+static void a_second_thread_hides_no_error(void **state) { all_ciphers(end_a_batch); }
 
 /* ---- Somebody on the way */
 
@@ -176,7 +223,8 @@ int main(void)
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(what_goes_in_comes_out),   cmocka_unit_test(a_changed_byte_is_noticed),
         cmocka_unit_test(a_record_has_one_place),   cmocka_unit_test(a_record_has_one_direction),
-        cmocka_unit_test(both_ends_change_the_key),
+        cmocka_unit_test(both_ends_change_the_key), cmocka_unit_test(a_second_thread_hides_no_error),
+        cmocka_unit_test(a_second_thread_changes_no_byte),
     };
     return cmocka_run_group_tests(tests, prepare, NULL);
 }

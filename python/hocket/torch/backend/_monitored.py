@@ -64,7 +64,7 @@ def _arrive(handle: Handle, number: int, seconds: float, root_seconds: float) ->
     except Error as error:
         lost = _named([_lost_rank(handle, error, 0)])
         raise type(error)(f"{text} {lost} failed to pass it: {error}") from None
-    if missing := missing or is_missing.nonzero().flatten().tolist():
+    if missing := missing or [r for r, flag in enumerate(is_missing.tolist()) if flag]:
         raise RuntimeError(f"{text} {_named(missing)} failed to pass it")
 
 
@@ -143,7 +143,8 @@ def _lost_rank(handle: Handle, error: BaseException, peer: int) -> int:
 def _reply(messages: Messages, arrivals: dict[int, Request], missing: list[int]) -> None:
     """Waits for the ranks that have arrived, since rank 0 may exit next."""
     is_missing = _bytes(len(arrivals) + 1)
-    is_missing[missing] = 1
+    for r in missing:
+        is_missing[r] = 1
     replies = {}
     for r in arrivals:
         with contextlib.suppress(Error):  # that rank is lost
