@@ -8,7 +8,8 @@
 #include "task/staging/staging.h"
 
 #define LAZY_P2P_TASKS 8 /* with more, calls make progress on them */
-/* Between hosts, only one in so many does. Their grants then share a message and its system call. */
+/* Between hosts, only one in so many does. Their grants then share a message and its system call.
+ */
 #define REMOTE_P2P_BATCH 8
 
 hki_group **hki_group_at(hk_comm *comm)

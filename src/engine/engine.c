@@ -287,7 +287,8 @@ bool hki_engine_open_network(hki_engine *e, uint32_t transport, uint32_t rank, b
 {
     const hki_end_ops *data = hki_transport_of(HKI_BETWEEN_HOSTS, transport)->end;
     ends->control = get_end(e, &hki_control_plane, rank, here, error);
-    if (ends->control) ends->control->workers = (hki_worker_pair){hki_workers_run_pair, &e->workers};
+    if (ends->control)
+        ends->control->workers = (hki_worker_pair){hki_workers_run_pair, &e->workers};
     ends->data = ends->control && data ? get_end(e, data, rank, here, error) : NULL;
     return ends->control && (ends->data || !data);
 }

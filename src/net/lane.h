@@ -142,7 +142,7 @@ struct hki_port {
     uint32_t ranks, rank;
     size_t slot_bytes, small_bytes;
     size_t per_peer_bytes; /* the longest message that, unread, delays none to another rank */
-    uint8_t stores; /* the hki_stores that its user has found to suit payload in shared memory */
+    uint8_t stores;   /* the hki_stores that its user has found to suit payload in shared memory */
     hk_status status; /* after HKI_BROKEN */
     uint32_t culprit; /* the rank whose link broke or whose bytes are wrong */
     uint32_t holder;  /* after HKI_NOT_YET from reserve, or settled: the rank that has to take a

@@ -49,7 +49,7 @@ typedef struct hki_peer {
     uint64_t machine; /* as host_key, which may pretend */
     char bell[32];    /* its doorbell */
     uint8_t address[HKI_ADDRESSES][16]; /* to be tried in this order; zeros: no more */
-    uint16_t port;  /* of its transport between hosts; 0 = does not listen */
+    uint16_t port;                      /* of its transport between hosts; 0 = does not listen */
     uint32_t group; /* ranks of equal group share memory */
     uint32_t numa_node, l3; /* to which it was bound at bootstrap; UINT32_MAX: not known */
     uint32_t link;  /* of its host to others, in MB/s; 0: not known */

@@ -178,8 +178,8 @@ bool hki_aead_encrypt(hki_aead *aead, const uint8_t *nonce, struct iovec data,
            ssl.control(aead, GET_TAG, HKI_TAG, tag) == 1;
 }
 
-bool hki_aead_decrypt(hki_aead *aead, const uint8_t *nonce, struct iovec data,
-                      const uint8_t *in, size_t n, uint8_t *out)
+bool hki_aead_decrypt(hki_aead *aead, const uint8_t *nonce, struct iovec data, const uint8_t *in,
+                      size_t n, uint8_t *out)
 {
     uint8_t none, *at = n ? out : &none;
     const bool ok = begin(aead, nonce, data) && ssl.control(aead, SET_TAG, HKI_TAG, in + n) == 1 &&

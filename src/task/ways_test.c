@@ -74,7 +74,7 @@ static void a_new_call_takes_the_protocol_of_the_most_similar_one(void **state)
     static hki_engine engine;
     static hki_tasks tasks = {.engine = &engine};
     assert_int_equal(hki_ways_guess(&tasks, HKI_ALL_GATHER, 4096, ALL), HKI_WAY_UNKNOWN);
-    engine.copy_ways[HKI_ALL_REDUCE] = HKI_WAY_STREAMED << 4 * 4;              /* 1 MiB */
+    engine.copy_ways[HKI_ALL_REDUCE] = HKI_WAY_STREAMED << 4 * 4;                 /* 1 MiB */
     engine.copy_ways[HKI_ALL_GATHER] = HKI_WAY_STRING | HKI_WAY_FETCHED << 4 * 5; /* 4 KiB, 4 MiB */
     assert_int_equal(hki_ways_guess(&tasks, HKI_ALL_TO_ALL, 1 << 20, ALL), HKI_WAY_FETCHED);
     assert_int_equal(hki_ways_guess(&tasks, HKI_ALL_TO_ALL, 20000, ALL), HKI_WAY_STRING);

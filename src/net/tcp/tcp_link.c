@@ -153,8 +153,8 @@ void hki_link_watch(hki_link *l)
     const bool in = l->state != HKI_DIALING && (!hki_link_is_full(l) || l->state != HKI_UP);
     const bool pending = ((has_message_to_write(l) || l->notes_bytes) && !l->tcp->end.paced &&
                           l->state == HKI_UP) ||
-                         (l->notes_bytes && l->state == HKI_GREETING) ||
-                         l->tunnels.are_blocked || (l->seal && hki_seal_unsent(l->seal));
+                         (l->notes_bytes && l->state == HKI_GREETING) || l->tunnels.are_blocked ||
+                         (l->seal && hki_seal_unsent(l->seal));
     const bool out = l->state == HKI_DIALING || pending;
     if (in == l->want_in && out == l->want_out) return;
     l->want_in = in;

@@ -89,7 +89,7 @@ void hki_link_welcome(hki_link *l, hki_tcp_comm *c)
         hki_link_broke(l);
         return;
     }
-    l = *at;
+    if (reopens) l = *at;
     if (l->is_shared) replace_dialed(l);
     l->is_tentative = !l->used && !(c->job && c->job->name); /* see is_overdue */
     if (!l->carrier) hki_tcp_tune(l->fd, 0);

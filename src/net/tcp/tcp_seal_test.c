@@ -221,9 +221,12 @@ static void both_ends_change_the_key(void **state) { all_ciphers(rekey); }
 int main(void)
 {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(what_goes_in_comes_out),   cmocka_unit_test(a_changed_byte_is_noticed),
-        cmocka_unit_test(a_record_has_one_place),   cmocka_unit_test(a_record_has_one_direction),
-        cmocka_unit_test(both_ends_change_the_key), cmocka_unit_test(a_second_thread_hides_no_error),
+        cmocka_unit_test(what_goes_in_comes_out),
+        cmocka_unit_test(a_changed_byte_is_noticed),
+        cmocka_unit_test(a_record_has_one_place),
+        cmocka_unit_test(a_record_has_one_direction),
+        cmocka_unit_test(both_ends_change_the_key),
+        cmocka_unit_test(a_second_thread_hides_no_error),
         cmocka_unit_test(a_second_thread_changes_no_byte),
     };
     return cmocka_run_group_tests(tests, prepare, NULL);

@@ -86,7 +86,7 @@ hk_status hki_staging_codec_divide(hk_request *t, char error[160])
     /* Each exchange pays the link's latency, which may exceed what the overlap saves. */
     const size_t overlapping = hki_layout_has_high_latency(l) ? 1 : HKI_WINDOW_BUFFERS / 2;
     const size_t wanted = hki_max((longest + widest - 1) / widest,
-                                  hki_min(1 + longest * blocks->n / LEAST_WINDOW, overlapping));
+                                  1 + hki_min(longest * blocks->n / LEAST_WINDOW, overlapping - 1));
     w->width = hki_max(hki_round_up((longest + wanted - 1) / wanted, unit), unit);
     w->total = (longest + w->width - 1) / w->width;
     return HK_OK;
