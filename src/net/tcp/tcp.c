@@ -38,6 +38,7 @@ bool hki_tcp_open(hki_tcp *t, int epoll, uint64_t token, bool here, char error[1
 {
     t->epoll = epoll;
     t->token = token;
+    t->on_hello = hki_link_on_hello;
     t->streams_left = (uint32_t)hki_min(hki_descriptor_limit() / 4, MAX_EXTRA_STREAMS);
     t->listener = hki_tcp_listen(here ? "127.0.0.1" : "", &t->end.port, 1024);
     t->spare = hki_epoll();

@@ -113,6 +113,7 @@ typedef struct hki_lossless_state {
 struct hki_tcp {
     hki_end end; /* first; paced: something waits for the bucket */
     hki_tcp_callbacks callbacks;
+    void (*on_hello)(hki_link *); /* hki_link_on_hello, which stands above the links */
     int epoll, listener;
     uint64_t turns; /* how often it has looked at all its connections */
     int spare; /* a descriptor kept back, to learn who connects when no other is left; -1: in use,
@@ -159,6 +160,8 @@ void hki_tcp_listen_on(hki_tcp *);
  * free. */
 void hki_tcp_starved(hki_tcp_comm *);
 
+/* Abandons the dial of a shared link, if it should yield to the handshake with this hello. */
+void hki_tcp_yield_to(const hki_tcp *, const hki_hello *);
 /* Implements hki_board_ops.explain_unconnected. */
 bool hki_tcp_explain_unconnected(const hki_tcp_comm *, uint32_t peer, char text[HKI_DIAL_TEXT]);
 

@@ -2,7 +2,6 @@
 #include "net/tcp/tcp_door.h"
 
 #include "net/tcp/tcp_reverse.h"
-#include "net/tcp/tcp_shared.h"
 #include "os/os.h"
 
 static void release(hki_pending *p, bool keeps_fd)
@@ -127,7 +126,7 @@ static hki_reading authenticate(hki_tcp *t, hki_pending *p, const hki_hello *hel
     if (!hki_pending_answer(p, is_query ? job->query_key : job->key, HKI_WIRE_VERSION))
         return HKI_READ_GONE;
     if (is_query) t->callbacks.on_query(t, p->fd, hello, p->keys);
-    if (!is_query && !p->has_spare_fd) hki_shared_on_hello(t, hello);
+    if (!is_query && !p->has_spare_fd) hki_tcp_yield_to(t, hello);
     return is_query || has_its_answer(t, p, hello) ? HKI_READ_GONE : HKI_READ_MORE;
 }
 

@@ -100,10 +100,29 @@ void hki_link_unpark(hki_link *l)
     l->tcp->parked--;
 }
 
+/* A carrier that has outlived its communicator closes with its last tunnel. */
+static void close_tunnel(hki_link *l)
+{
+    hki_link *carrier = l->carrier;
+    const hki_frame end = {.kind = HKI_FRAME_TUNNEL, .seq = l->tunnel_number};
+    hki_tunnel_detach(l);
+    if (carrier->tunnels.is_ending) return;
+    /* If the notes are full, the peer's end stays open until its communicator ends. */
+    if (end.seq && !l->tunnel_has_ended) hki_link_note(carrier, &end, NULL);
+    if (carrier->comm || carrier->tunnels.first || carrier->fd < 0) return;
+    carrier->tunnels.is_busy = false;
+    hki_link_write(carrier);
+    hki_link_discard_input(carrier);
+    hki_link_broke(carrier);
+}
+
 static void close_socket(hki_link *l)
 {
-    if (l->fd >= 0) hki_tunnel_close(l);
+    if (l->carrier) close_tunnel(l);
     if (l->fd < 0) return;
+    HKI_ASSERT(!l->tunnels.first);
+    l->tunnels = (hki_tunnels){0};
+    hki_tunnel_withdraw(l);
     hki_epoll_del(l->tcp->epoll, l->fd);
     hki_close(l->fd);
     l->fd = -1;
@@ -114,13 +133,16 @@ static void close_socket(hki_link *l)
     if (l->spared) hki_tcp_listen_on(l->tcp);
 }
 
+/* Handles the error with which a read has failed. */
+static void on_end(hki_link *, ssize_t error);
+
 /* `error` is that of a read, or 0. */
 static void end_tunnels(hki_link *l, ssize_t error)
 {
     l->tunnels.is_ending = l->tunnels.is_busy = l->tunnels.first != NULL;
     while (l->tunnels.first) {
         l->tunnels.first->reset |= l->reset;
-        hki_link_on_end(l->tunnels.first, error);
+        on_end(l->tunnels.first, error);
     }
 }
 
@@ -401,6 +423,27 @@ static void take_off(hki_link *l, size_t bytes)
     }
 }
 
+static bool flush_carrier(hki_link *l)
+{
+    return (l->notes_bytes || l->tunnels.are_blocked || (l->seal && hki_seal_unsent(l->seal))) &&
+           hki_link_write(l);
+}
+
+/* Lets them queue what found no room. A write can close any, so the walk restarts after each. */
+static bool resume_tunnels(hki_link *carrier)
+{
+    bool moved = false;
+    carrier->tunnels.are_blocked = false;
+    carrier->tunnels.is_busy = true;
+    for (hki_link *l = carrier->tunnels.first; l && !carrier->tunnels.are_blocked;) {
+        const bool wrote = (l->q_used || l->notes_bytes) && hki_link_write(l);
+        moved |= wrote;
+        l = wrote || !l->carrier ? carrier->tunnels.first : l->next_tunnel;
+    }
+    carrier->tunnels.is_busy = false;
+    return moved;
+}
+
 bool hki_link_write(hki_link *l)
 {
     uint8_t joined[JOINED];
@@ -418,7 +461,7 @@ bool hki_link_write(hki_link *l)
             if (l->sent == 0 && !write_notes(l, &moved))
                 break; /* notes go between messages, never into one */
             if (HKI_UNLIKELY(l->tunnels.are_blocked) && !l->sent && !l->q_used &&
-                hki_tunnel_resume(l)) {
+                resume_tunnels(l)) {
                 moved = true;
                 continue;
             }
@@ -438,7 +481,7 @@ bool hki_link_write(hki_link *l)
         }
         hki_link_watch(l);
     }
-    return (l->carrier && hki_tunnel_flush(l->carrier)) || moved;
+    return (l->carrier && flush_carrier(l->carrier)) || moved;
 }
 
 /* ---- Reading */
@@ -450,7 +493,7 @@ static void corrupt(hki_link *l)
     l->inbox_first = l->inbox_bytes = 0;
 }
 
-void hki_link_on_end(hki_link *l, ssize_t error)
+static void on_end(hki_link *l, ssize_t error)
 {
     end_tunnels(l, error);
     if (error == -EBADMSG) corrupt(l);
@@ -531,14 +574,36 @@ static void return_credits(hki_link *l, uint8_t released)
         l->credits.returned = released;
 }
 
+static void parse_inbox(hki_link *);
+
+/* Passes a whole TUNNEL frame on. All that its tunnel answers leaves in one write. */
+static void pass_to_tunnel(hki_link *carrier, const hki_frame *f)
+{
+    const uint8_t *payload = news(carrier) + HKI_FRAME_HEAD;
+    hki_link *l = hki_tunnel_find(carrier, f->seq);
+    if (!l && carrier->fd >= 0 && hki_tunnel_admit(carrier, f, payload) &&
+        (l = hki_link_alloc(carrier->tcp)))
+        hki_tunnel_attach(l, carrier, f->seq);
+    if (l) hki_tunnel_receive(l, f, payload);
+    take_inbox(carrier, HKI_FRAME_HEAD + f->bytes);
+    if (!l) return;
+    const bool was_busy = carrier->tunnels.is_busy;
+    carrier->tunnels.is_busy = true;
+    if (f->bytes && !l->reset)
+        parse_inbox(l);
+    else
+        on_end(l, l->reset ? -ECONNRESET : -EPIPE);
+    if (l->carrier && (l->q_used || l->notes_bytes)) hki_link_write(l);
+    carrier->tunnels.is_busy = was_busy && carrier->fd >= 0;
+    flush_carrier(carrier);
+}
+
 /* A note is complete in the inbox, or not yet. */
 static bool note(hki_link *l, const hki_frame *f)
 {
     if (l->inbox_bytes < HKI_FRAME_HEAD + f->bytes) return false;
     if (f->kind == HKI_FRAME_TUNNEL) {
-        hki_link *tunnel = hki_tunnel_receive(l, f, news(l) + HKI_FRAME_HEAD);
-        take_inbox(l, HKI_FRAME_HEAD + f->bytes);
-        if (tunnel) hki_tunnel_dispatch(tunnel, f);
+        pass_to_tunnel(l, f);
         return true;
     }
     hki_failure_report payload; /* the longest */
@@ -649,7 +714,7 @@ static bool understand(hki_link *l)
         }
         l->greeted = true;
         take_inbox(l, HKI_HELLO);
-        hki_link_on_hello(l);
+        l->tcp->on_hello(l);
         return l->comm != NULL;
     }
     /* A dialler that is gone already may have left its failure report right behind its hello. */
@@ -710,7 +775,7 @@ static ssize_t read_payload(hki_link *l, size_t *want)
     return n;
 }
 
-void hki_link_parse(hki_link *l)
+static void parse_inbox(hki_link *l)
 {
     while (l->out && l->state == HKI_GREETING && answered(l)) {
     }
@@ -721,7 +786,7 @@ void hki_link_parse(hki_link *l)
 bool hki_link_read(hki_link *l)
 {
     bool moved = false;
-    if (l->carrier) hki_link_parse(l); /* what came while it was parked */
+    if (l->carrier) parse_inbox(l); /* what came while it was parked */
     if (l->carrier) l = l->carrier;
     l->fresh = l->deferred = false;
     while (l->out && l->state == HKI_GREETING && answered(l))
@@ -744,7 +809,7 @@ bool hki_link_read(hki_link *l)
             n = hki_seal_read_any(l->seal, l->fd, l->inbox + l->inbox_bytes, want);
             if (n > 0) l->inbox_bytes += (size_t)n;
         }
-        if (n < 0) hki_link_on_end(l, n);
+        if (n < 0) on_end(l, n);
         if (n <= 0) break;
         moved = true;
         /* That was all; but a message of many records goes on. */

@@ -77,7 +77,7 @@ struct hki_link {
     bool may_have_ended;           /* set by each sweep, so that the next write checks first */
     uint32_t peer, channel, index; /* index: which of the sockets of its direction */
     uint64_t since_us;             /* of the current state */
-    uint64_t yields_until_us;      /* out: the peer is dialing it, see hki_shared_on_hello */
+    uint64_t yields_until_us;      /* out: the peer is dialing it, see hki_tcp_yield_to */
     bool is_reverse;               /* out: its socket is from hki_reverse_take */
     uint32_t written, received;    /* messages that its sockets took whole, and that have begun */
     uint32_t unanswered;           /* shared: messages sent since the last one came */
@@ -191,9 +191,6 @@ void hki_link_free(hki_link *);
  * its communicator. A hello that is read on an accepted link is answered at once. */
 bool hki_link_read(hki_link *);
 bool hki_link_write(hki_link *);
-void hki_link_parse(hki_link *); /* handles what the inbox of a tunnel has */
-/* Handles the error with which a read has failed. */
-void hki_link_on_end(hki_link *, ssize_t error);
 /* Closing over unread bytes would reset the connection, and could discard the goodbye. */
 void hki_link_discard_input(const hki_link *);
 /* Frees the slot of the complete message at that position. */

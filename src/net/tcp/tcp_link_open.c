@@ -2,8 +2,8 @@
  * Opens a link to another rank with a dialer, and decides what its refusals mean. */
 #include "net/tcp/tcp_address.h"
 
+#include "net/tcp/tcp_acceptor.h"
 #include "net/tcp/tcp_reverse.h"
-#include "net/tcp/tcp_shared.h"
 #include "os/os.h"
 
 #include <errno.h>
@@ -11,6 +11,7 @@
 #define REFUSALS 5 /* in a row, until this rank believes them */
 /* An address that has worked is retried for this long, because a connection never moves back. */
 #define OUTAGE_US 60000000
+#define YIELD_US 1000000   /* after which a rank dials after all */
 #define ANSWER_US 30000000 /* the peer accepts when it next is inside the library */
 
 /* Has a link reached the peer before? Then the next address is the same one. */
@@ -62,6 +63,44 @@ void hki_tcp_dial_next(hki_link *l)
         hki_link_broke(l);
 }
 
+/* Returns whether the hello opens the same shared link from its other end. */
+static bool is_opposite(const hki_link *l, const hki_hello *h)
+{
+    return h->uid == l->hello.uid && h->key == l->hello.key && h->from == l->hello.to &&
+           h->to == l->hello.from && h->channel == l->channel && !h->index;
+}
+
+static void yield(hki_link *l)
+{
+    hki_link_broke(l);
+    l->yields_until_us = l->created_us = hki_now_us() + YIELD_US;
+}
+
+/* Delays the dial of a shared link if the peer has begun a handshake for it. */
+static bool yield_to_pending(hki_link *l)
+{
+    const hki_acceptor *door = l->tcp->door;
+    for (const hki_pending *p = door->pending; door->n && p < door->pending + door->used; p++) {
+        hki_hello h;
+        if (!p->is_credible || !hki_hello_parse(p->first, &h) || !is_opposite(l, &h)) continue;
+        yield(l);
+        return true;
+    }
+    return false;
+}
+
+/* The lower rank keeps a dial that the higher one may have heard, so one of the two goes on. */
+void hki_tcp_yield_to(const hki_tcp *t, const hki_hello *h)
+{
+    for (const hki_tcp_comm *c = t->comms; c; c = c->next) {
+        if (c->shape.uid != h->uid || h->from >= c->shape.ranks) continue;
+        hki_link *own = c->out[hki_tcp_at(c, hki_tcp_shared(c), h->from, 0)];
+        if (own && own->is_shared && !own->was_offered && !own->yields_until_us &&
+            is_opposite(own, h) && (!own->hello.serial || h->from < h->to))
+            yield(own);
+    }
+}
+
 hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, uint32_t index)
 {
     HKI_ASSERT(peer < c->shape.ranks && channel <= hki_tcp_workers(c) && index < HKI_LINK_INDEXES);
@@ -88,7 +127,11 @@ hki_link *hki_tcp_dial_rank(hki_tcp_comm *c, uint32_t peer, uint32_t channel, ui
         return *at;
     }
     dial_known(l);
-    if (!l->is_shared || !(hki_shared_yield(l) || hki_tunnel_open(l))) hki_tcp_dial_next(l);
+    if (l->is_shared && yield_to_pending(l)) return l;
+    if (l->is_shared && hki_tunnel_open(l))
+        hki_link_greet(l, 0);
+    else
+        hki_tcp_dial_next(l);
     return l;
 }
 

@@ -1,48 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "net/tcp/tcp_shared.h"
 
-#include "net/tcp/tcp_acceptor.h"
 #include "os/os.h"
 
 #define CREDITS_DUE (HKI_SHARED_CREDITS / 2)
-#define YIELD_US 1000000 /* after which a rank dials after all */
-
-/* Returns whether the hello opens the same shared link from its other end. */
-static bool is_opposite(const hki_link *l, const hki_hello *h)
-{
-    return h->uid == l->hello.uid && h->key == l->hello.key && h->from == l->hello.to &&
-           h->to == l->hello.from && h->channel == l->channel && !h->index;
-}
-
-static void yield(hki_link *l)
-{
-    hki_link_broke(l);
-    l->yields_until_us = l->created_us = hki_now_us() + YIELD_US;
-}
-
-bool hki_shared_yield(hki_link *l)
-{
-    const hki_acceptor *door = l->tcp->door;
-    for (const hki_pending *p = door->pending; door->n && p < door->pending + door->used; p++) {
-        hki_hello h;
-        if (!p->is_credible || !hki_hello_parse(p->first, &h) || !is_opposite(l, &h)) continue;
-        yield(l);
-        return true;
-    }
-    return false;
-}
-
-/* The lower rank keeps a dial that the higher one may have heard, so one of the two goes on. */
-void hki_shared_on_hello(const hki_tcp *t, const hki_hello *h)
-{
-    for (const hki_tcp_comm *c = t->comms; c; c = c->next) {
-        if (c->shape.uid != h->uid || h->from >= c->shape.ranks) continue;
-        hki_link *own = c->out[hki_tcp_at(c, hki_tcp_shared(c), h->from, 0)];
-        if (own && own->is_shared && !own->was_offered && !own->yields_until_us &&
-            is_opposite(own, h) && (!own->hello.serial || h->from < h->to))
-            yield(own);
-    }
-}
 
 hki_link *hki_shared_route(hki_tcp_comm *c, uint32_t peer, const hki_link *own)
 {

@@ -32,10 +32,6 @@ static inline hki_link *hki_shared_link(const hki_tcp_comm *c, uint32_t peer)
 /* Returns the shared link for a small message, or NULL if it should take its channel's link `own`,
  * which may not exist yet. */
 hki_link *hki_shared_route(hki_tcp_comm *, uint32_t peer, const hki_link *own);
-/* Delays the dial of a shared link if the peer has begun a handshake for it. Returns whether. */
-bool hki_shared_yield(hki_link *);
-/* Abandons this rank's dial, if it should yield to the handshake that began with this hello. */
-void hki_shared_on_hello(const hki_tcp *, const hki_hello *);
 /* Takes a credit for an outgoing DATA frame, and completes its header. */
 void hki_shared_prepare(hki_link *, hki_frame *, uint32_t channel);
 /* Returns the credit of a message that was released. */

@@ -3,8 +3,6 @@
 
 #include "net/tcp/tcp_link.h"
 
-#include <errno.h>
-
 #define MAX_TUNNELS 4096 /* of a carrier; further links dial */
 /* Of a carrier's notes. The tunnels leave HKI_NOTES of them to its own frames. */
 #define ROOM_BYTES (HKI_FRAME_HEAD + HKI_TUNNEL_BYTES)
@@ -40,7 +38,7 @@ static bool prepare(hki_link *carrier)
     return carrier->tunnels.count < MAX_TUNNELS;
 }
 
-static void attach(hki_link *l, hki_link *carrier, uint64_t number)
+void hki_tunnel_attach(hki_link *l, hki_link *carrier, uint64_t number)
 {
     l->carrier = carrier;
     l->fd = carrier->fd;
@@ -55,41 +53,24 @@ bool hki_tunnel_open(hki_link *l)
 {
     hki_link *carrier = hki_link_peer(l)->carrier;
     if (!can_carry(carrier) || carrier->is_tentative || !prepare(carrier)) return false;
-    attach(l, carrier, 0);
+    hki_tunnel_attach(l, carrier, 0);
     hki_dialer_adopt(&l->dialer, l->fd);
     l->dialer.state = HKI_CONNECT_DONE;
     l->was_offered = true;
     l->hello.serial++;
-    hki_link_greet(l, 0);
     return true;
 }
 
-void hki_tunnel_close(hki_link *l)
+void hki_tunnel_detach(hki_link *l)
 {
-    hki_link *carrier = l->carrier;
-    if (!carrier) {
-        HKI_ASSERT(!l->tunnels.first);
-        l->tunnels = (hki_tunnels){0};
-        return hki_tunnel_withdraw(l);
-    }
-    hki_link **at = &carrier->tunnels.first;
+    hki_link **at = &l->carrier->tunnels.first;
     while (*at != l)
         at = &(*at)->next_tunnel;
     *at = l->next_tunnel;
+    l->carrier->tunnels.count--;
     l->carrier = NULL;
     l->fd = -1;
     l->queued_until = 0;
-    carrier->tunnels.count--;
-    if (carrier->tunnels.is_ending) return;
-    /* If the notes are full, the peer's end stays open until its communicator ends. */
-    if (l->tunnel_number && !l->tunnel_has_ended)
-        hki_link_note(carrier, &(hki_frame){.kind = HKI_FRAME_TUNNEL, .seq = l->tunnel_number},
-                      NULL);
-    if (carrier->comm || carrier->tunnels.first || carrier->fd < 0) return;
-    carrier->tunnels.is_busy = false;
-    hki_link_write(carrier);
-    hki_link_discard_input(carrier);
-    hki_link_broke(carrier);
 }
 
 bool hki_tunnel_outlive(hki_link *l)
@@ -122,28 +103,6 @@ size_t hki_tunnel_put(hki_link *l, const void *bytes, size_t n)
     return n;
 }
 
-bool hki_tunnel_flush(hki_link *carrier)
-{
-    const bool has_work = carrier->notes_bytes || carrier->tunnels.are_blocked ||
-                          (carrier->seal && hki_seal_unsent(carrier->seal));
-    return has_work && hki_link_write(carrier);
-}
-
-/* A write can close any tunnel, so the walk restarts after each. */
-bool hki_tunnel_resume(hki_link *carrier)
-{
-    bool moved = false;
-    carrier->tunnels.are_blocked = false;
-    carrier->tunnels.is_busy = true;
-    for (hki_link *l = carrier->tunnels.first; l && !carrier->tunnels.are_blocked;) {
-        const bool wrote = (l->q_used || l->notes_bytes) && hki_link_write(l);
-        moved |= wrote;
-        l = wrote || !l->carrier ? carrier->tunnels.first : l->next_tunnel;
-    }
-    carrier->tunnels.is_busy = false;
-    return moved;
-}
-
 bool hki_link_has_queued(const hki_link *l, size_t queued)
 {
     const hki_link *socket = l->carrier ? l->carrier : l;
@@ -155,58 +114,36 @@ bool hki_link_has_queued(const hki_link *l, size_t queued)
 /* ---- Reading */
 
 /* Moves it to the front of the list, since its next message is likely to come soon. */
-static hki_link *find(hki_link *carrier, uint64_t number)
+hki_link *hki_tunnel_find(hki_link *carrier, uint64_t number)
 {
     hki_link **at = &carrier->tunnels.first;
     while (*at && (*at)->tunnel_number != number)
         at = &(*at)->next_tunnel;
     hki_link *l = *at;
-    if (!l) return NULL;
+    if (!l || !number) return NULL;
     *at = l->next_tunnel;
     l->next_tunnel = carrier->tunnels.first;
     return carrier->tunnels.first = l;
 }
 
 /* The hello is not authenticated by itself, so it must name the job of the carrier. */
-static hki_link *accept_tunnel(hki_link *carrier, const hki_frame *f, const uint8_t *payload)
+bool hki_tunnel_admit(hki_link *carrier, const hki_frame *f, const uint8_t *payload)
 {
     hki_hello h;
-    if (f->seq % 2 == carrier->out || f->seq <= carrier->tunnels.accepted) return NULL;
+    if (f->seq % 2 == carrier->out || f->seq <= carrier->tunnels.accepted) return false;
     carrier->tunnels.accepted = f->seq;
-    const bool is_valid = f->bytes >= HKI_HELLO && hki_hello_parse(payload, &h) &&
-                          h.key == carrier->hello.key && h.token == carrier->tcp->token;
-    hki_link *l = is_valid && prepare(carrier) ? hki_link_alloc(carrier->tcp) : NULL;
-    if (l) attach(l, carrier, f->seq);
-    return l;
+    return f->bytes >= HKI_HELLO && hki_hello_parse(payload, &h) && h.key == carrier->hello.key &&
+           h.token == carrier->tcp->token && prepare(carrier);
 }
 
-hki_link *hki_tunnel_receive(hki_link *carrier, const hki_frame *f, const uint8_t *payload)
+void hki_tunnel_receive(hki_link *l, const hki_frame *f, const uint8_t *payload)
 {
-    hki_link *l = carrier->fd < 0 || !f->seq ? NULL : find(carrier, f->seq);
-    if (!l && carrier->fd >= 0) l = accept_tunnel(carrier, f, payload);
-    if (!l) return NULL;
+    l->tunnel_has_ended = !f->bytes;
     memmove(l->inbox, l->inbox + l->inbox_first, l->inbox_bytes);
     l->inbox_first = 0;
     /* Only a peer that ignores its credits, or a missing welcome, can fill the inbox. */
     l->reset |= l->inbox_bytes + f->bytes > HKI_INBOX;
-    if (l->reset) return l;
+    if (l->reset) return;
     memcpy(l->inbox + l->inbox_bytes, payload, f->bytes);
     l->inbox_bytes += f->bytes;
-    return l;
-}
-
-/* All that the tunnel answers leaves in one write. */
-void hki_tunnel_dispatch(hki_link *l, const hki_frame *f)
-{
-    hki_link *carrier = l->carrier;
-    const bool was_busy = carrier->tunnels.is_busy;
-    carrier->tunnels.is_busy = true;
-    l->tunnel_has_ended = !f->bytes;
-    if (f->bytes && !l->reset)
-        hki_link_parse(l);
-    else
-        hki_link_on_end(l, l->reset ? -ECONNRESET : -EPIPE);
-    if (l->carrier && (l->q_used || l->notes_bytes)) hki_link_write(l);
-    carrier->tunnels.is_busy = was_busy && carrier->fd >= 0;
-    hki_tunnel_flush(carrier);
 }

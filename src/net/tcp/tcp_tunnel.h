@@ -34,24 +34,20 @@ typedef struct hki_tunnels {
 /* Lets later communicators use a link that has just come up, if it can carry them. */
 void hki_tunnel_offer(hki_link *);
 void hki_tunnel_withdraw(hki_link *);
-/* Sends the hello of a new shared link through a carrier. Returns false if there is none. */
+/* Makes a new shared link a tunnel, whose hello is due. Returns false if there is no carrier. */
 bool hki_tunnel_open(hki_link *);
-/* Closes a tunnel, or ends a link's role as a carrier. Its tunnels must have ended. */
-void hki_tunnel_close(hki_link *);
+/* Returns whether a TUNNEL frame with an unknown number opens a tunnel. */
+bool hki_tunnel_admit(hki_link *carrier, const hki_frame *, const uint8_t *payload);
+void hki_tunnel_attach(hki_link *, hki_link *carrier, uint64_t number);
+void hki_tunnel_detach(hki_link *);
 /* Takes a link out of its communicator. Returns false, and does nothing, if it has no tunnels. */
 bool hki_tunnel_outlive(hki_link *);
 
 /* Queues bytes of a tunnel in its carrier, and returns how many. */
 size_t hki_tunnel_put(hki_link *, const void *bytes, size_t n);
-/* Writes what a carrier has queued, unless a caller up the stack will. */
-bool hki_tunnel_flush(hki_link *carrier);
-/* Lets the tunnels queue what found no room. Returns whether any did. */
-bool hki_tunnel_resume(hki_link *carrier);
-
-/* Copies the payload of a TUNNEL frame to its tunnel. Returns that, or NULL if there is none. */
-hki_link *hki_tunnel_receive(hki_link *carrier, const hki_frame *, const uint8_t *payload);
-/* Lets that tunnel read it. */
-void hki_tunnel_dispatch(hki_link *, const hki_frame *);
+hki_link *hki_tunnel_find(hki_link *carrier, uint64_t number); /* or NULL */
+/* Copies the payload of a TUNNEL frame to its tunnel's inbox, or sets `reset` if that is full. */
+void hki_tunnel_receive(hki_link *, const hki_frame *, const uint8_t *payload);
 
 /* Returns whether bytes of this link are among the last `queued` ones of its socket, or have not
  * reached it. Later bytes of other links do not count, since they may never cease. */
