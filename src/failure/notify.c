@@ -106,8 +106,9 @@ void hki_failure_announce(hki_failure *f, hki_tasks *tasks, const char *suffix)
         hki_hold_append(tasks, text, sizeof text);
     hki_append_group(tasks->routes, text);
     hki_append(&(hki_writer){text, sizeof text, strlen(text)}, "%s", suffix);
-    if (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)) ||
-        (f->silence_us && hki_failure_presence(n) == HKI_REFUSES))
+    const bool is_end_known = n->status == HK_PEER_LOST && hki_failure_detail_of(n).lost.end;
+    if (!is_end_known && (n->status == HK_TIMEOUT || (is_silent(f, n) && !is_blocked_pair(n)) ||
+                          (f->silence_us && hki_failure_presence(n) == HKI_REFUSES)))
         append_failed_dial(tasks, text);
     const size_t without_path = strlen(text);
     if (tasks->routes->remote && (n->status == HK_TIMEOUT || is_silent(f, n)))

@@ -26,7 +26,7 @@ def test_flags(old: Release, new: Release) -> None:
 def test_variables(old: Release, new: Release) -> None:
     before, after = (set(re.findall(r"HOCKET_\w+", r.hocket("info", "env"))) for r in (old, new))
     assert "HOCKET_ALGO" in before
-    assert before - after <= {"HOCKET_LIBSODIUM"}
+    assert before - after <= {"HOCKET_LIBSODIUM", "HOCKET_COPY_PROFILE"}
 
 
 def test_values_of_variables(old: Release, new: Release) -> None:

@@ -8,6 +8,7 @@ import json
 import os
 import re
 import signal
+import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -269,3 +270,16 @@ def test_a_lost_quorum_is_reported() -> None:
         answer = c.await_job("why", lambda answer: not answer["running"])
         assert (answer["cause"], answer["culprits"], answer["no_quorum"]) == ("died", [0], True)
         assert "Rank 1 has no quorum: hk_comm_shrink reached only 1 of 2" in answer["summary"]
+
+
+def test_a_rank_that_is_known_to_be_killed_gets_no_firewall_advice(build):
+    script = (
+        "import hocket, os, time\n"
+        "comm = hocket.init()\n"
+        "if comm.rank == 2: time.sleep(0.5); os.kill(os.getpid(), 9)\n"
+        "try: comm.barrier()\n"
+        "except hocket.PeerLost as error: print(error)\n"
+    )
+    run = [build / "bin/hocket", "run", "-n", "3", "--min-ranks", "2", "--ranks-per-host=1"]
+    output = job.run([*run, "--", sys.executable, "-c", script]).stdout
+    assert "was killed by signal 9" in output and "HOCKET_PORT_RANGE" not in output
