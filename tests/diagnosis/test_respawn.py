@@ -276,8 +276,9 @@ def test_a_rank_that_is_known_to_be_killed_gets_no_firewall_advice(build):
     script = (
         "import hocket, os, time\n"
         "comm = hocket.init()\n"
-        "if comm.rank == 2: time.sleep(0.5); os.kill(os.getpid(), 9)\n"
-        "try: comm.barrier()\n"
+        "comm.all_reduce(1)\n"
+        "if comm.rank == 2: time.sleep(0.2); os.kill(os.getpid(), 9)\n"
+        "try: comm.all_reduce(1)\n"
         "except hocket.PeerLost as error: print(error)\n"
     )
     run = [build / "bin/hocket", "run", "-n", "3", "--min-ranks", "2", "--ranks-per-host=1"]

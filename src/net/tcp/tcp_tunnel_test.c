@@ -6,13 +6,13 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-typedef struct test_group {
+typedef struct pair_group {
     hki_bulletin bulletin[2];
     hki_board *board[2];
     hki_port *port[2];
-} test_group;
+} pair_group;
 
-static void join_group(test_group *g, uint32_t r, uint64_t uid)
+static void join_group(pair_group *g, uint32_t r, uint64_t uid)
 {
     const hki_shape shape =
         {.uid = uid, .ranks = 2, .rank = r, .channels = 2, .slots = 8, .slot_bytes = SLOT};
@@ -23,13 +23,13 @@ static void join_group(test_group *g, uint32_t r, uint64_t uid)
     g->port[r] = hki_tcp_port(g->board[r]->context, 0);
 }
 
-static void leave_group(test_group *g, uint32_t r)
+static void leave_group(pair_group *g, uint32_t r)
 {
     g->port[r]->ops->close(g->port[r]);
     g->board[r]->ops->leave(g->board[r]);
 }
 
-static hki_link *link_of(const test_group *g, uint32_t r)
+static hki_link *link_of(const pair_group *g, uint32_t r)
 {
     return hki_shared_link(g->board[r]->context, !r);
 }
@@ -43,7 +43,7 @@ static uint32_t sockets(uint32_t r)
 }
 
 /* Moves both ranks, and checks as a waiting rank does. Returns whether the group has failed. */
-static bool step(const test_group *g)
+static bool step(const pair_group *g)
 {
     hki_failure_report report;
     move();
@@ -51,7 +51,7 @@ static bool step(const test_group *g)
            g->board[1]->ops->failed(g->board[1], &report, hki_now_us());
 }
 
-static void exchange(const test_group *g, uint32_t number)
+static void exchange(const pair_group *g, uint32_t number)
 {
     for (uint32_t r = 0; r < 2; r++)
         assert_int_equal(send_message(g->port[r], !r, number, 100), HKI_GO);
@@ -61,14 +61,14 @@ static void exchange(const test_group *g, uint32_t number)
 }
 
 /* Both ranks open the link at once. */
-static void open_group(test_group *g, uint64_t uid)
+static void open_group(pair_group *g, uint64_t uid)
 {
     for (uint32_t r = 0; r < 2; r++)
         join_group(g, r, uid);
     exchange(g, 0);
 }
 
-static void close_group(test_group *g)
+static void close_group(pair_group *g)
 {
     for (uint32_t r = 0; r < 2; r++)
         leave_group(g, r);
@@ -78,7 +78,7 @@ static void test_groups_open_no_socket(void **state)
 {
     deliver(0, 8);
     for (uint64_t uid = 100; uid < 300; uid++) {
-        test_group g;
+        pair_group g;
         open_group(&g, uid);
         assert_int_equal(sockets(0) + sockets(1), 2);
         close_group(&g);
@@ -90,7 +90,7 @@ static void test_groups_open_no_socket(void **state)
 
 static void test_a_message_waits_for_a_late_rank(void **state)
 {
-    test_group g;
+    pair_group g;
     deliver(0, 8);
     join_group(&g, 1, 100);
     assert_int_equal(send_message(g.port[1], 0, 0, 8), HKI_GO);
@@ -108,7 +108,7 @@ static void test_random_traffic_keeps_each_order(void **state)
 {
     enum { GROUPS = 3, PORTS = 2 * (GROUPS + 1), MESSAGES = 1000 };
     static const size_t sizes[] = {0, 8, 4000, HKI_SHARED_BYTES, HKI_SHARED_BYTES};
-    test_group g[GROUPS];
+    pair_group g[GROUPS];
     hki_port *port[PORTS] = {w.port[0], w.port[1]};
     uint32_t sent[PORTS] = {1}, taken[PORTS] = {0, 1};
     deliver(0, 8);
@@ -140,7 +140,7 @@ static void test_random_traffic_keeps_each_order(void **state)
 
 static void test_unread_messages_block_no_other_group(void **state)
 {
-    test_group stuck, g;
+    pair_group stuck, g;
     deliver(0, 8);
     open_group(&stuck, 100);
     for (uint32_t k = 1; k <= HKI_SHARED_CREDITS; k++) {
@@ -158,7 +158,7 @@ static void test_unread_messages_block_no_other_group(void **state)
 
 static void test_a_carrier_lasts_as_long_as_its_tunnels(void **state)
 {
-    test_group g;
+    pair_group g;
     deliver(0, 8);
     open_group(&g, 100);
     leave(0);
@@ -177,7 +177,7 @@ static void test_a_carrier_lasts_as_long_as_its_tunnels(void **state)
 
 static void test_a_failure_stays_in_its_group(void **state)
 {
-    test_group g;
+    pair_group g;
     hki_failure_report report;
     deliver(0, 8);
     open_group(&g, 100);
@@ -197,7 +197,7 @@ static void test_a_failure_stays_in_its_group(void **state)
 
 static void test_tunnels_reopen_when_the_socket_ends(void **state)
 {
-    test_group g;
+    pair_group g;
     deliver(0, 8);
     open_group(&g, 100);
     assert_int_equal(send_message(g.port[0], 1, 1, 100), HKI_GO); /* unread in the socket */
@@ -211,7 +211,7 @@ static void test_tunnels_reopen_when_the_socket_ends(void **state)
 
 static void test_a_message_that_the_socket_has_lost_fails_its_group(void **state)
 {
-    test_group g;
+    pair_group g;
     deliver(0, 8);
     open_group(&g, 100);
     assert_int_equal(send_message(g.port[0], 1, 1, 100), HKI_GO);
@@ -227,7 +227,7 @@ static void test_a_message_that_the_socket_has_lost_fails_its_group(void **state
 /* Otherwise a busy group could delay the teardown of another for ever. */
 static void test_only_a_groups_own_bytes_are_awaited(void **state)
 {
-    test_group early, late;
+    pair_group early, late;
     deliver(0, 8);
     open_group(&early, 100);
     open_group(&late, 101);
