@@ -72,6 +72,10 @@ static bool is_opposite(const hki_link *l, const hki_hello *h)
 
 static void yield(hki_link *l)
 {
+    if (l->fd >= 0 && !l->is_reverse) { /* that address has not failed */
+        l->dialer.next--;
+        l->dialer.attempts--;
+    }
     hki_link_broke(l);
     l->yields_until_us = l->created_us = hki_now_us() + YIELD_US;
 }

@@ -111,6 +111,25 @@ static void test_ranks_that_dial_at_once_keep_one_link(void **state)
     }
 }
 
+/* Rank 0 stops in the middle of its handshake, so rank 1 dials after all. */
+static void test_a_rank_yields_to_a_handshake_for_a_while(void **state)
+{
+    SKIP_IF(!hki_crypto_load(), "needs libcrypto");
+    for (uint32_t r = 0; r < 2; r++)
+        assert_int_equal(send_message(w.port[r], !r, 0, 8), HKI_GO);
+    const hki_link *lower = hki_shared_link(comm(0), 1), *higher = hki_shared_link(comm(1), 0);
+    while (lower->state == HKI_DIALING)
+        w.end[0]->ops->progress(w.end[0]);
+    while (!higher->yields_until_us)
+        w.end[1]->ops->progress(w.end[1]);
+    hki_tcp_sweep(comm(1)->tcp, hki_now_us());
+    assert_int_equal(higher->fd, -1);
+    hki_tcp_sweep(comm(1)->tcp, higher->yields_until_us);
+    assert_true(higher->fd >= 0 && higher->dialer.next == 1);
+    for (uint32_t r = 0; r < 2; r++)
+        UNTIL(take_message(w.port[r], !r, 0, 8) == HKI_GO);
+}
+
 static void test_a_message_for_no_channel_is_corrupt(void **state)
 {
     uint8_t header[HKI_FRAME_HEAD];
@@ -147,6 +166,7 @@ int main(void)
                                        TEST(test_random_traffic_keeps_each_order),
                                        PRIVATE(test_random_traffic_keeps_each_order),
                                        TEST(test_ranks_that_dial_at_once_keep_one_link),
+                                       PRIVATE(test_a_rank_yields_to_a_handshake_for_a_while),
                                        TEST(test_after_a_failure_only_sends_are_awaited),
                                        TEST(test_a_message_for_no_channel_is_corrupt)};
     alarm(60); /* a blocked message would be awaited forever */
