@@ -7,7 +7,9 @@
 
 #include <string.h>
 
-#define AHEAD ((size_t)1 << 20) /* bytes that are fetched at a time, at most */
+/* Bytes that are fetched at a time, at most. In an exchange, each pause stalls a rank until its
+ * peer has left its own system call. */
+#define AHEAD ((size_t)8 << 20)
 
 /* Copies fetched messages to the ring whose readers have asked for it. */
 void hki_shm_copy_what_is_asked(shm_port *p, const payload_ring *ring)
