@@ -116,7 +116,10 @@ static bool failed(hki_board *b, hki_failure_report *n, uint64_t now_us)
         const hki_bulletin *its = r == a->shape.rank ? NULL : failed_one(a, r);
         if (!its || atomic_load(&its->uid) != a->shape.uid) continue;
         *n = its->failure_report;
-        if (hki_failure_report_valid(n, a->shape.ranks)) return true;
+        /* Its owner may have left meanwhile. It clears the uid before the report. */
+        atomic_thread_fence(memory_order_acquire);
+        if (atomic_load(&its->uid) == a->shape.uid && hki_failure_report_valid(n, a->shape.ranks))
+            return true;
     }
     *n = (hki_failure_report){.status = HK_PEER_LOST, .culprit = first_to_die(a)};
     return n->culprit != UINT32_MAX;

@@ -120,19 +120,25 @@ void hki_segment_close(hki_segment *s)
     s->fd = -1;
 }
 
+/* Takes the place of hki_punch, so late readers race with it by design, and must tolerate zeros.
+ * Most of these bytes are zero still. */
+static __attribute__((no_sanitize("thread"))) void clear_resident(uint8_t *ptr, size_t bytes)
+{
+    static const uint64_t zeros[32];
+    for (size_t at = 0; at < bytes; at += sizeof zeros) {
+        if (!memcmp(ptr + at, zeros, sizeof zeros)) continue;
+        for (size_t i = 0; i < HKI_COUNT(zeros); i++)
+            ((volatile uint64_t *)(ptr + at))[i] = 0;
+    }
+}
+
 /* Holes are used again oldest first, so that a late reader of a former area finds zeros rather than
  * a successor for long. */
 static void release(hki_segment *s, hki_piece *r)
 {
-    static const uint64_t zeros[32];
     uint8_t *ptr = s->base + r->offset;
     if (r->exposed) hki_map_over(ptr, r->bytes, s->fd, r->offset); /* drops its private pages */
-    /* Most of them are zero still. A late reader may poll the others. */
-    for (size_t at = 0; at < r->resident_bytes; at += sizeof zeros) {
-        if (!memcmp(ptr + at, zeros, sizeof zeros)) continue;
-        for (size_t i = 0; i < HKI_COUNT(zeros); i++)
-            atomic_store_explicit((_Atomic uint64_t *)(ptr + at) + i, 0, memory_order_relaxed);
-    }
+    clear_resident(ptr, r->resident_bytes);
     const size_t rest = r->bytes - r->resident_bytes;
     ptr += r->resident_bytes;
     if (!s->punches || !hki_punch(ptr, rest)) memset(ptr, 0, rest);
