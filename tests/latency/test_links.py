@@ -229,9 +229,9 @@ def test_data_is_compressed_but_not_the_probe(delay_ms):
     def work(comm):
         for _ in range(2):
             comm.all_reduce(np.ones(1 << 16, np.float32))
-        before = testbed.sent_bytes(0)
+        before = testbed.sent_once_bytes(0)
         assert (comm.all_reduce(np.ones(1 << 22, np.float32)) == 2).all()
-        assert testbed.sent_bytes(0) - before < 8 << 20
+        assert testbed.sent_once_bytes(0) - before < 8 << 20
 
     create([Link(delay_ms=delay_ms, mbit=100)] * 2)
     output = run([0, 1], HOCKET_LOSSLESS="on", HOCKET_WIRE="auto", HOCKET_STATS=1)

@@ -74,7 +74,7 @@ def test_small_calls_never_probe():
 
     hosts(2)
     run([0, 1], work)
-    assert testbed.sent_bytes(0) < 100_000
+    assert testbed.sent_once_bytes(0) < 100_000
 
 
 @isolated
@@ -82,13 +82,13 @@ def test_later_groups_reuse_the_rates():
     def work(comm):
         learn(comm)
         comm.barrier()
-        before = testbed.sent_bytes(0)
+        before = testbed.sent_once_bytes(0)
         os.environ["HOCKET_PORT"] = str(int(os.environ["HOCKET_PORT"]) + 1)
         with hocket.init() as separate, comm.dup() as derived:
             assert rate(separate)
             for group in [separate, derived] * 3:
                 large_sum(group)
-        assert testbed.sent_bytes(0) - before < 6.6 * 4 * LARGE
+        assert testbed.sent_once_bytes(0) - before < 6.6 * 4 * LARGE
 
     hosts(2, "400mbit")
     run([0, 1], work)
@@ -300,7 +300,7 @@ def test_a_short_timeout_on_one_rank_prevents_the_probe():
 
     hosts(2)
     run([0, 1], work)
-    assert testbed.sent_bytes(0) < 5 * 4 * LARGE
+    assert testbed.sent_once_bytes(0) < 5 * 4 * LARGE
 
 
 @isolated

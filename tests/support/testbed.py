@@ -17,6 +17,7 @@ import ctypes
 import fcntl
 import json
 import os
+import re
 import socket
 import struct
 import subprocess
@@ -29,6 +30,7 @@ from delay_switch import Link
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWNET = 0x00020000, 0x04000000, 0x40000000
 TUNSETIFF, TAP_WITH_VIRTIO_HEADER = 0x400454CA, 0x5002
 TUNSETOFFLOAD, CHECKSUMS_AND_SEGMENTATION = 0x400454D0, 3
+_FRAME_BYTES = 1514
 libc = ctypes.CDLL(None, use_errno=True)
 _switches: list[subprocess.Popen[str]] = []
 
@@ -245,9 +247,19 @@ def limit_flows(host: int, flow_rate: str, link_rate: str) -> None:
     subprocess.run(["tc", "-n", f"host{host}", "-batch", "-"], input=batch, check=True)
 
 
+def _read(host: int, path: str) -> str:
+    return subprocess.check_output(on(host, "cat", path), text=True)
+
+
 def sent_bytes(host: int, interface: str = "eth0") -> int:
-    counter = f"/sys/class/net/{interface}/statistics/tx_bytes"
-    return int(subprocess.check_output(on(host, "cat", counter)))
+    return int(_read(host, f"/sys/class/net/{interface}/statistics/tx_bytes"))
+
+
+def sent_once_bytes(host: int) -> int:
+    """For upper limits. On a busy machine TCP resends packets that were only late."""
+    names, counts = re.findall("^Tcp: .*", _read(host, "/proc/net/snmp"), re.M)
+    resent = int(dict(zip(names.split(), counts.split()))["RetransSegs"])
+    return sent_bytes(host) - resent * _FRAME_BYTES
 
 
 def cut(host: int, how: str = "both directions") -> None:
