@@ -51,10 +51,18 @@ foreach(t hocket hocket_static)
   target_link_libraries(${t} PUBLIC Threads::Threads ${CMAKE_DL_LIBS} m)
 endforeach()
 
-# The XLA handler of hocket.jax. It takes its symbols from the libhocket that Python has loaded.
-if(top_level)
-  file(GLOB xla_sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/python/hocket/jax/native/*.c)
-  add_library(hocket_xla MODULE ${xla_sources})
-  target_include_directories(hocket_xla PRIVATE ${PROJECT_SOURCE_DIR}/include)
-  target_link_libraries(hocket_xla PRIVATE Threads::Threads)
-endif()
+# The Python binding also uses internal functions and structs. So what HKI_EXPORT marks has a symbol
+# version that names these headers, and the loader refuses a binding from other sources.
+file(GLOB_RECURSE headers CONFIGURE_DEPENDS src/*.h include/*.h)
+set_property(DIRECTORY APPEND PROPERTY CMAKE_CONFIGURE_DEPENDS ${headers})
+set(digest "")
+foreach(header ${headers})
+  file(MD5 ${header} own)
+  string(MD5 digest "${digest}${own}")
+endforeach()
+file(CONFIGURE OUTPUT ${gen}/private.map CONTENT "HOCKET_PRIVATE_${digest} { global: hki_*; };\n"
+     NEWLINE_STYLE UNIX)
+set_property(TARGET hocket PROPERTY LINK_DEPENDS ${gen}/private.map)
+# With these, an export costs the library's own calls nothing.
+target_link_options(hocket PRIVATE LINKER:--version-script=${gen}/private.map,-Bsymbolic)
+target_compile_options(hocket_objects PRIVATE -fno-semantic-interposition)

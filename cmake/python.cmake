@@ -6,11 +6,11 @@ set(here "${CMAKE_SYSTEM_NAME} ${CMAKE_SYSTEM_PROCESSOR}")
 if(NOT here MATCHES "^Linux (x86_64|AMD64|aarch64|arm64)$" OR NOT HOCKET_GLIBC)
   message(FATAL_ERROR "hocket runs on Linux x86-64 and aarch64 with glibc; this is ${here}.")
 endif()
-foreach(t hocket hocket_command hocket_xla)
+foreach(t hocket hocket_command hocket_binding)
   target_link_options(${t} PRIVATE -s -Wl,--build-id=sha1) # perf finds probes by build id
 endforeach()
 set_property(TARGET hocket PROPERTY VERSION) # a wheel holds a copy for each symbolic link
-install(PROGRAMS $<TARGET_FILE:hocket_xla> DESTINATION hocket/lib)
+install(TARGETS hocket_binding DESTINATION hocket/lib)
 install(FILES python/hocket_jax.pth DESTINATION .)
 # Messages and --help cite the manual, whose commands run the examples.
 install(DIRECTORY docs DESTINATION hocket FILES_MATCHING PATTERN *.md PATTERN *.yml
@@ -38,11 +38,11 @@ elseif(HOCKET_TORCH_PATH)
   set(python ${CMAKE_COMMAND} -E env --unset=PYTHONNOUSERSITE "PYTHONPATH=${HOCKET_TORCH_PATH}")
   set(folder ${PROJECT_BINARY_DIR}/hocket.extension)
   add_custom_target(
-    hocket_torch VERBATIM DEPENDS hocket
+    hocket_torch VERBATIM DEPENDS hocket hocket_binding
     COMMAND ${CMAKE_COMMAND} -E rm -rf ${folder}
     COMMAND ${python} HOCKET_LIBRARY=$<TARGET_FILE:hocket> ${Python_EXECUTABLE} -B -m hocket.torch
             build --output ${folder})
-  add_dependencies(hocket_xla hocket_torch) # pyproject.toml names the targets to build
+  add_dependencies(hocket_command hocket_torch) # pyproject.toml names the targets to build
   install(DIRECTORY ${folder} DESTINATION . USE_SOURCE_PERMISSIONS)
 endif()
 

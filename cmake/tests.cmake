@@ -66,7 +66,7 @@ function(hocket_missing_tests name why)
 endfunction()
 
 file(GLOB_RECURSE UNIT_TESTS CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/src/*_test.c
-     ${PROJECT_SOURCE_DIR}/tests/*_test.c)
+     ${PROJECT_SOURCE_DIR}/tools/*_test.c ${PROJECT_SOURCE_DIR}/tests/*_test.c)
 find_path(VERBS_INCLUDE infiniband/verbs.h)
 if(NOT VERBS_INCLUDE OR CMAKE_CROSSCOMPILING)
   hocket_missing_tests(rdma "needs infiniband/verbs.h (Debian: libibverbs-dev) and a native build")
@@ -81,12 +81,14 @@ list(FILTER UNIT_TESTS EXCLUDE REGEX ${needs_cuda})
 set(THREAD_TESTS async_test conformance_test endurance_test mismatch_test os_test recorder_test
     semantics_test shrink_test stats_test train_test train_wire_test local_sgd_test train_state_test
     wire_test p2p_fast_path_test threads_test watch_test)
-set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support ${CMOCKA_INCLUDE})
+set(TEST_INCLUDES ${PROJECT_SOURCE_DIR}/src ${PROJECT_SOURCE_DIR}/tests/support
+    ${PROJECT_SOURCE_DIR}/tools ${CMOCKA_INCLUDE})
 if(CMAKE_CROSSCOMPILING_EMULATOR)
   add_compile_definitions(TEST_EMULATED)
 endif()
-# The simulated network and ranks.
-add_library(test_support STATIC tests/support/sim/sim.c tests/support/sim/world.c)
+# The simulated network and ranks, and the command's code for plans.
+add_library(test_support STATIC tests/support/sim/sim.c tests/support/sim/world.c
+            "$<FILTER:$<TARGET_OBJECTS:tool_objects>,INCLUDE,/tools/(plans|sim)/[a-z]*\\.c>")
 target_include_directories(test_support PUBLIC ${TEST_INCLUDES})
 target_compile_definitions(test_support PUBLIC _GNU_SOURCE)
 target_link_libraries(test_support PUBLIC hocket_static ${CMOCKA_LIBRARY})
@@ -210,6 +212,8 @@ target_link_libraries(placement_test PRIVATE mock_host)
 add_dependencies(placement_test mock_host_hocket)
 target_link_libraries(membarrier_test PRIVATE mock_host)
 target_link_options(membarrier_test PRIVATE LINKER:--wrap=hki_fence_all)
+target_sources(recorder_test PRIVATE python/hocket/native/monitor/evidence.c)
+target_include_directories(recorder_test PRIVATE python/hocket/native)
 target_link_options(shrink_test PRIVATE LINKER:--wrap=hki_comm_break)
 target_link_options(tcp_reconnect_test PRIVATE
                     LINKER:--wrap=hki_tcp_read_sample,--wrap=hki_tcp_unsent)

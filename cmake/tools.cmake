@@ -1,5 +1,6 @@
 # The `hocket` command: one folder per sub-command. src/ROOMS lists the modules that it may use.
 file(GLOB_RECURSE TOOL_SOURCES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/tools/*.c)
+list(FILTER TOOL_SOURCES EXCLUDE REGEX "_test\\.c$")
 list(APPEND TOOL_SOURCES ${PROJECT_BINARY_DIR}/gen/tool_commands.c)
 
 # Joins files of tools/COMMAND/page into `const tool_file COMMAND_PART`.

@@ -80,7 +80,7 @@ static void prove(const uint8_t *data, size_t size, bool has_crypto, bool needed
 /* Takes the input as the answer to an identity frame, or as the body of a well-formed answer. */
 static void identify(const uint8_t *data, size_t size, bool good_head)
 {
-    uint8_t own[HK_TOOL_IDENTITY_BYTES] = {0}, peer[HK_TOOL_IDENTITY_BYTES] = {0};
+    uint8_t own[HKI_IDENTITY_BYTES] = {0}, peer[HKI_IDENTITY_BYTES] = {0};
     const hki_rendezvous_address address = {.identity = own};
     char text[HKI_RENDEZVOUS_TEXT] = "";
     int fd[2];
@@ -94,7 +94,7 @@ static void identify(const uint8_t *data, size_t size, bool good_head)
     MUST((r == -EBUSY || r == -EPROTO) == (*text != 0));
     for (const char *c = text; *c; c++)
         MUST((uint8_t)*c >= ' ');
-    if (good_head) MUST((r == -EBUSY) == hk_tool_identity_conflict(peer, own, text));
+    if (good_head) MUST((r == -EBUSY) == hki_identity_conflict(peer, own, text));
     hki_close(fd[0]);
     hki_close(fd[1]);
 }

@@ -1,9 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * Any bytes are a plan or an error; a plan that was read prints to what reads as the same plan; and
  * whatever was read, the passes and the checker can take. */
-#include "inspect/equal_test.h"
-#include "inspect/holds.h"
-#include "inspect/plans.h"
+#include "plans/equal_test.h"
+#include "plans/holds.h"
+#include "plans/plans.h"
 #include "target.h"
 
 enum { RANKS = 5 };

@@ -69,7 +69,7 @@ def create_id() -> bytes:
 
 def create_local_id() -> bytes:
     """Like create_id, but opens no port: all ranks must be on this host."""
-    return _new_id(library().hold.hk_tool_id_create_local)
+    return _new_id(library().hold.id_create_local)
 
 
 def has_port(made: bytes) -> bool:
@@ -124,8 +124,8 @@ def meet(
 
 def create_at(at: int, rank: int, ranks: int, made: bytes, settings: Config) -> int:
     """Calls hk_comm_create, for meet(). Returns its status."""
-    held = ctypes.byref(Id.from_buffer_copy(made))
-    return int(library().free.hk_comm_create(at, ranks, rank, held, ctypes.byref(settings)))
+    held = Id.from_buffer_copy(made)
+    return int(library().free.hk_comm_create(at, ranks, rank, held, settings))
 
 
 def create(rank: int, ranks: int, made: bytes, settings: Config) -> Handle:

@@ -7,30 +7,18 @@ A Python without the GIL records no stacks, since that of a running thread canno
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import functools
 import os
 import re
 import sys
 import traceback
 from collections.abc import Iterable
-from typing import Any
 
 from ._library import library
 
 _MAX_SITES = 512
 _ENTRY_POINT = rb"from ([\w.]+) import \w+\s+(?:if __name__|sys\.exit\()"
-_sites: dict[int, tuple[int, object]] = {}  # with their code, whose addresses are in the key
-
-
-class _Site(ctypes.Structure):
-    """hk_python_site"""
-
-    _fields_ = (
-        ("function", ctypes.c_char * 32),
-        ("line", ctypes.c_char * 160),
-        ("rest", ctypes.c_uint64 * 501),
-    )
+_sites: dict[int, tuple[bytearray, object]] = {}  # with their code, whose addresses are in the key
 
 
 def _file_of(module: str) -> bytes:
@@ -52,12 +40,12 @@ def set_folders() -> None:
     """Tells the library which files are not the user's."""
     files = os.__file__, __file__, getattr(sys.modules.get("torch"), "__file__", None) or ""
     folders = (os.path.join(os.path.dirname(file), "").encode(errors="replace") for file in files)
-    library().hold.hk_tool_python_folders(*folders, _installed_program())
+    library().hold.hki_python_set_folders(*folders, _installed_program())
 
 
-def _site_of(frames: Iterable[tuple[str, int, str]]) -> Any:
-    site = _Site()
-    add = functools.partial(library().hold.hk_tool_python_site_add, ctypes.byref(site))
+def _site_of(frames: Iterable[tuple[str, int, str]]) -> bytearray:
+    site = bytearray(library().binding.SITE_BYTES)
+    add = functools.partial(library().hold.hk_python_site_add, site)
     for path, line, function in frames:
         add(path.encode(errors="replace"), line or 0, function.encode(errors="replace"))
     add(None, 0, None)
@@ -67,16 +55,17 @@ def _site_of(frames: Iterable[tuple[str, int, str]]) -> Any:
 def user_line(frames: Iterable[tuple[str, int]]) -> str:
     """Returns "train.py:31", or "". Takes files and lines, innermost first."""
     set_folders()
-    line: bytes = _site_of((path, number, "") for path, number in frames).line
+    site = _site_of((path, number, "") for path, number in frames)
+    line = site[library().binding.SITE_LINE_OFFSET :].partition(b"\0")[0]
     return line.decode(errors="replace").rpartition(", from ")[2].removesuffix(" in ")
 
 
-def site(key: int) -> tuple[int, object]:
-    """Returns the address and the owner of the caller's site, whose stack has this key."""
+def site(key: int) -> tuple[bytearray, object]:
+    """Returns the caller's hk_call_site, whose stack has this key, and that stack's code."""
     if known := _sites.get(key):
         return known
     frames = [(f.f_code, line) for f, line in traceback.walk_stack(sys._getframe(1)) if key]
     new = _site_of((code.co_filename, line, code.co_name) for code, line in frames)
     if len(_sites) > _MAX_SITES:
         _sites.clear()
-    return _sites.setdefault(key, (ctypes.addressof(new), (new, frames)))
+    return _sites.setdefault(key, (new, frames))

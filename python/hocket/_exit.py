@@ -42,7 +42,7 @@ class _Exit:
             else:
                 for hook in before_error_exit:
                     hook()
-                library().hold.hk_tool_flight_exit(status)
+                library().hold.hki_flight_files_exit(status)
         finally:
             self._original(status)
 

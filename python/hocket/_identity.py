@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The job identity that launchers offer: see hocket/unstable/identity.h."""
+"""The job identity that launchers offer: see src/bootstrap/launchers/identity.h."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NONE = bytes(_IDENTITY_BYTES)
 def read(rank: int, ranks: int) -> bytes:
     """Returns the identity of this process, which is ``rank`` of the job's ``ranks``."""
     identity = ctypes.create_string_buffer(_IDENTITY_BYTES)
-    library().hold.hk_tool_identity_read(rank, ranks, identity)
+    library().hold.hki_identity_read(rank, ranks, identity)
     return identity.raw
 
 
@@ -24,5 +24,5 @@ def conflict(own: bytes, peer: bytes) -> str:
     if len(peer) != _IDENTITY_BYTES:
         return "another version of hocket: use the same release on all ranks"
     text = ctypes.create_string_buffer(_CONFLICT_BYTES)
-    library().hold.hk_tool_identity_conflict(own, peer, text)
+    library().hold.hki_identity_conflict(own, peer, text)
     return text.value.decode()

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import ctypes
 from typing import Any
 
 from . import _bootstrap
@@ -19,7 +18,7 @@ def join(rank: int, ranks: int, id: bytes, **settings: Any) -> Comm:
     """
     check_unsigned("join: rank", rank)
     check_unsigned("join: ranks", ranks)
-    given = ctypes.byref(parse_id("join: id", id))
-    config = ctypes.byref(_bootstrap.config(**settings))
+    given = parse_id("join: id", id)
+    config = _bootstrap.config(**settings)
     grow = library().free.hk_comm_grow
     return Comm(_bootstrap.meet(lambda at: grow(None, ranks, given, rank, at, config)))

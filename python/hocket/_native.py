@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connects to src/inspect/python/binding, which implements Comm's operations and Work.
+"""Connects to native/binding, which implements Comm's operations and Work.
 
-The library calls the hooks below by name, for what is rare or what it remembers.
+It calls the hooks below by name, for what is rare or what it remembers.
 """
 
 from __future__ import annotations
@@ -67,8 +67,8 @@ def wait_all(works: Iterable[Any], timeout: float | None) -> list[Any]:
     return [work.wait(max(end - _clock.now(), 0.0)) for work in works]
 
 
-def constants() -> tuple[type, type, type, int]:
-    return _errors.Invalid, _errors.Unsupported, _errors.Mismatch, object.__basicsize__
+def error_types() -> tuple[type, type, type]:
+    return _errors.Invalid, _errors.Unsupported, _errors.Mismatch
 
 
 def explain(error: _errors.Error, opaque: int) -> _errors.Error:

@@ -13,10 +13,6 @@ from ._comm import Comm
 from ._handle import Handle
 from ._library import check, library
 
-_ALL_GATHER_FN = ctypes.CFUNCTYPE(  # hk_oob_all_gather_fn
-    ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p
-)
-
 
 def init_oob(
     rank: int, ranks: int, all_gather: Callable[[bytes], Iterable[bytes]], **settings: Any
@@ -28,11 +24,10 @@ def init_oob(
     keyword arguments of init(). If one rank cannot start, the others raise BootFailed and name it.
     An exception from ``all_gather`` is raised unchanged.
     """
-    raised: list[BaseException] = []
 
-    def callback(send: int, recv: int, size: int, _: int) -> int:
-        try:
-            blocks = list(all_gather(ctypes.string_at(send, size)))
+    def callback(send: bytes, recv: memoryview) -> None:
+        with recv:  # a traceback could keep it beyond the call
+            blocks, size = list(all_gather(send)), len(send)
             if len(blocks) != ranks or any(
                 not isinstance(block, (bytes, bytearray)) or len(block) != size for block in blocks
             ):
@@ -40,19 +35,10 @@ def init_oob(
                     f"rank {rank}: init_oob: all_gather must return {ranks} bytes objects of "
                     f"length {size}, one from each rank"
                 )
-            ctypes.memmove(recv, b"".join(blocks), ranks * size)
-        except BaseException as e:  # ctypes would print it and return an arbitrary value
-            raised.append(e)
-            return 1
-        return 0
+            recv[:] = b"".join(blocks)
 
-    lib, at, config = library(), ctypes.c_void_p(), _bootstrap.config(**settings)
-    status = lib.free.hk_comm_create_oob(
-        ctypes.byref(at), ranks, rank, _ALL_GATHER_FN(callback), None, ctypes.byref(config)
-    )
-    if raised:
-        raise raised[0]
-    check(status)
+    at = ctypes.c_void_p()
+    check(library().hold.create_oob(at, ranks, rank, callback, _bootstrap.config(**settings)))
     assert at.value is not None
     return Comm(Handle(at.value))
 

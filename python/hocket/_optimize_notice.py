@@ -36,7 +36,7 @@ def _report(was_set: bool, pid: int, earlier_children_seconds: float) -> None:
         cause = "this process had no process group and no uncompiled optimizer step"
     remedy = "call hocket.torch.optimize() instead"
     line = f"hocket: {_VARIABLE} had no effect, because {cause}: {remedy}\n"
-    library().hold.hk_tool_python_print_on_success(line.encode())
+    library().hold.print_on_success(line.encode())
 
 
 def schedule() -> None:

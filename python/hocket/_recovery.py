@@ -83,7 +83,7 @@ def shrink(old: Handle, step: int) -> tuple[Handle, Agreement]:
     check_unsigned(f"rank {old.rank}: shrink: step", step, 64)
     ranks = (ctypes.c_int * old.ranks)()
     out = _CAgreement(ctypes.sizeof(_CAgreement), old_ranks=ctypes.addressof(ranks))
-    new = _replace(old, lambda at: old.lib.free.hk_comm_shrink(old.at, step, at, ctypes.byref(out)))
+    new = _replace(old, lambda at: old.lib.free.hk_comm_shrink(old.at, step, at, out))
     assert new is not None
     return new, Agreement(out.least, out.most, out.newest, tuple(ranks[: new.ranks]))
 
@@ -91,9 +91,9 @@ def shrink(old: Handle, step: int) -> tuple[Handle, Agreement]:
 def grow(old: Handle, ranks: int, comm_id: bytes | None, init_timeout: float | None) -> Handle:
     check_unsigned(f"rank {old.rank}: grow: ranks", ranks)
     what = f"rank {old.rank}: grow: id"
-    given = None if comm_id is None else ctypes.byref(parse_id(what, comm_id))
+    given = None if comm_id is None else parse_id(what, comm_id)
     timeout_us = 0 if init_timeout is None else max(int(min(init_timeout * 1e6, 2**64 - 1)), 1)
-    config = ctypes.byref(Config(ctypes.sizeof(Config), init_timeout_us=timeout_us))
+    config = Config(ctypes.sizeof(Config), init_timeout_us=timeout_us)
     new = _replace(old, lambda at: old.lib.free.hk_comm_grow(old.at, ranks, given, -1, at, config))
     assert new is not None
     return new
@@ -104,7 +104,7 @@ def admit(old: Handle, max_ranks: int, variables: dict[str, str] | None = None) 
     if max_ranks and (old.ranks >= max_ranks or "HOCKET_JOIN_DIR" not in os.environ):
         with old._lock:  # the call sends nothing, so it needs no thread
             if old.at:
-                at = ctypes.byref(ctypes.c_void_p())
+                at = ctypes.c_void_p()
                 check(old.lib.free.hk_comm_admit(old.at, old.ranks, at), old.errors)
                 return None
     call = _variables.overriding(variables or {})(old.lib.free.hk_comm_admit)

@@ -15,12 +15,12 @@ from typing import NamedTuple
 from ._library import library
 
 MAX_PARAMETERS = 32
-PER_PARAMETER = 16  # HK_SAMPLE_PER_PARAM
+PER_PARAMETER = 16  # HKI_SAMPLE_PER_PARAM
 MIN_WEIGHTS = 256  # fewer can seem unrelated to the old ones by chance
 
 
 class Evidence(NamedTuple):
-    """hk_tool_evidence: what a rank has seen. Ranks exchange it at each synchronization."""
+    """hki_replacement_evidence: what a rank has seen. Ranks exchange it at each synchronization."""
 
     steps: float
     unrelated: float
@@ -41,9 +41,7 @@ def find_partial_load(ranks: Sequence[Evidence]) -> tuple[int, int] | None:
     """Returns a rank that has loaded other weights and one that has not, if there are both."""
     rows = b"".join(_doubles(own, len(own)) for own in ranks)
     loaded, kept = ctypes.c_int(), ctypes.c_int()
-    found = library().hold.hk_tool_replacement_find_partial_load(
-        rows, len(ranks), ctypes.byref(loaded), ctypes.byref(kept)
-    )
+    found = library().hold.hki_replacement_find_partial_load(rows, len(ranks), loaded, kept)
     return (loaded.value, kept.value) if found else None
 
 
@@ -59,16 +57,16 @@ def sampled_elements(count: int) -> list[int]:
 
 
 class ReplacementDetector:
-    """Follows the sample of one rank. The arguments are those of hk_tool_replacement_init."""
+    """Follows the sample of one rank. The arguments are those of hki_replacement_init."""
 
     def __init__(self, resumed: bool, marks: int, start: list[float], sample: list[float]) -> None:
         self.sample = sample
         self.backward: list[float] | None = None  # the sample before the optimizer changes it
         self.idle_steps = 0  # consecutive steps without a backward pass or a change
         self.saw_training = False
-        self._state = ctypes.create_string_buffer(256)  # hk_tool_replacement
+        self._state = bytearray(library().binding.REPLACEMENT_BYTES)
         n = len(sample)
-        library().hold.hk_tool_replacement_init(
+        library().hold.hki_replacement_init(
             self._state, resumed, marks, _doubles(start, n), _doubles(sample, n), n
         )
 
@@ -76,7 +74,7 @@ class ReplacementDetector:
         """Records the weights after the optimizer has changed them."""
         n = len(sample)
         backward = None if self.backward is None else _doubles(self.backward, n)
-        library().hold.hk_tool_replacement_step(
+        library().hold.hki_replacement_step(
             self._state, announced, _doubles(self.sample, n), backward, _doubles(sample, n), n
         )
         active = backward is not None or sample != self.sample
@@ -94,5 +92,5 @@ class ReplacementDetector:
 
     def next_interval(self, sample: list[float]) -> None:
         """Records the weights after a synchronization."""
-        library().hold.hk_tool_replacement_next_interval(self._state)
+        library().hold.hki_replacement_next_interval(self._state)
         self.sample, self.backward = sample, None

@@ -74,7 +74,7 @@ def read(handle: Handle) -> Stats:
 
 def read_flat(handle: Handle) -> dict[str, float]:
     with handle._lock:
-        blocked_ns = handle.at and handle.lib.hold.hk_tool_flight_blocked_ns(handle.at)
+        blocked_ns = handle.at and handle.lib.hold.flight_blocked_ns(handle.at)
     fields = {"blocked_ns": blocked_ns, **read(handle)._asdict()}
     for path, link in zip(("shm", "net"), fields.pop("links")):
         fields |= {f"{path}_{name}": count for name, count in zip(link._fields[1:], link[1:])}

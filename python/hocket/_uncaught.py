@@ -50,7 +50,7 @@ def _hook(kind: type[BaseException], exception: BaseException, trace: TracebackT
     """A runner such as `coverage run` catches the script's exception, and only calls this hook."""
     global _from_runner
     if isinstance(exception, KeyboardInterrupt):
-        library().hold.hk_tool_python_interrupt()
+        library().hold.hk_python_interrupt()
     running = {id(frame) for frame, _ in traceback.walk_stack(sys._getframe())}
     for frame, _ in traceback.walk_tb(trace):
         code, is_main = frame.f_code, frame.f_globals.get("__name__") == "__main__"
@@ -83,7 +83,7 @@ def _with_place(what: str, frames: list[tuple[str, int]]) -> bytes:
     where = _truncate(f" ({line})", _LONGEST // 2) if line else b""
     short, whole = _truncate(what, _LONGEST - len(where)), _truncate(what, _LONGEST_RECORDED)
     if short != whole:
-        library().free.hk_tool_flight_message(whole)
+        library().free.flight_message(whole)
     return short + where
 
 
@@ -109,7 +109,7 @@ def _note_spawned() -> None:
         stack, kind, message = re.split(r"(?m)^([^\s:]+)", text, maxsplit=1)
         frames = [(p, int(n)) for p, n in re.findall(r'(?m)^  File "(.*)", line (\d+)', stack)]
         what = _summary(kind.rpartition(".")[2] + message)
-        library().free.hk_tool_flight_exception(_with_place(what, frames))
+        library().free.flight_exception(_with_place(what, frames))
 
 
 def note_current() -> None:
@@ -117,10 +117,10 @@ def note_current() -> None:
     kind, exception, _ = sys.exc_info()
     if exception is None:
         return
-    library().hold.hk_tool_python_check_interrupt(False)
+    library().hold.hk_python_check_interrupt(False)
     if isinstance(exception, GeneratorExit) or (kind is SystemExit and not any(exception.args)):
         return
-    library().free.hk_tool_flight_exception(_line(exception))
+    library().free.flight_exception(_line(exception))
 
 
 def report(exception: BaseException) -> None:

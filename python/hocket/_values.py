@@ -23,23 +23,22 @@ def _encode(text: str) -> bytes:
 
 def name_among(text: str, names: Iterable[str]) -> str:
     """Returns the name that ``text`` spells, or else ``text``."""
-    spells = library().hold.hk_tool_name_is
+    spells = library().hold.hki_name_is
     return next((name for name in names if spells(_encode(text), name.encode())), text)
 
 
 def size(text: str) -> int:
     """Returns the bytes of a size such as "1.5 MiB". Raises ValueError."""
     value = ctypes.c_uint64()
-    if not library().hold.hk_tool_size(_encode(text), ctypes.byref(value)):
+    if not library().hold.hki_parse_size(_encode(text), value):
         raise ValueError(f"{text!r} is not a size such as 64, 4K, 16M or 1G")
     return value.value
 
 
 def switch(text: str) -> bool | None:
     """Returns whether the text says on or off, or None if it says neither."""
-    on = ctypes.c_int()
-    is_switch = library().hold.hk_tool_switch(_encode(text), ctypes.byref(on))
-    return bool(on.value) if is_switch else None
+    hold, encoded = library().hold, _encode(text)
+    return True if hold.hki_is_on(encoded) else False if hold.hki_is_off(encoded) else None
 
 
 def is_on(variable: str) -> bool:
@@ -53,19 +52,19 @@ def seconds(variable: str) -> float | None:
     text, us = os.environ.get(variable, ""), ctypes.c_uint64()
     if name_among(text, ["off"]) == "off":
         return math.inf
-    return us.value / 1e6 if library().hold.hk_tool_time(_encode(text), ctypes.byref(us)) else None
+    return us.value / 1e6 if library().hold.hki_parse_time(_encode(text), us) else None
 
 
 def choice(variable: str, text: str | None = None) -> str | None:
     """Returns the choice that ``text``, or else the environment, makes; None if it is invalid."""
     if text is None:
         text = getenv(variable) or "default"
-    found: bytes | None = library().hold.hk_tool_setting_choice(variable.encode(), _encode(text))
+    found: bytes | None = library().hold.setting_choice(variable.encode(), _encode(text))
     return found.decode() if found else None
 
 
 @functools.lru_cache
 def wire_name(text: str) -> str:
     """Returns the canonical name of a wire format, or else ``text``."""
-    found: bytes | None = library().hold.hk_tool_wire_name(_encode(text))
+    found: bytes | None = library().hold.hki_wire_name(_encode(text))
     return found.decode() if found else text

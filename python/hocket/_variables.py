@@ -16,7 +16,7 @@ def overriding(variables: Mapping[str, str]) -> Iterator[None]:
     """Calls of the library in this thread read these instead of the environment's."""
     texts = [os.fsencode(text) for pair in variables.items() for text in pair]
     pairs = (ctypes.c_char_p * (len(texts) + 1))(*texts)
-    set_variables = library().hold.hk_tool_bootstrap_set_variables
+    set_variables = library().hold.hki_env_override
     try:
         set_variables(pairs)
         yield

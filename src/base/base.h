@@ -5,6 +5,8 @@
 #ifndef HKI_BASE_H
 #define HKI_BASE_H
 
+#include "base/export.h"
+
 #include "base/types.h"
 
 #include <hocket/hocket.h>
@@ -16,7 +18,7 @@
 
 /* A bug of ours, never bad input and never a peer's bytes: prints where and aborts, in release
  * builds too. */
-_Noreturn void hki_assert_fail(const char *what, const char *file, int line);
+HKI_EXPORT _Noreturn void hki_assert_fail(const char *what, const char *file, int line);
 #define HKI_ASSERT(x) ((x) ? (void)0 : hki_assert_fail(#x, __FILE__, __LINE__))
 /* The same for what every message would pay for: only debug and sanitizer builds contain it. */
 #if defined __OPTIMIZE__ && !defined __SANITIZE_ADDRESS__ && !defined __SANITIZE_THREAD__
@@ -73,7 +75,7 @@ static inline uint64_t hki_mix(uint64_t h, uint64_t v)
     h = (h ^ (h >> 27)) * 0x94d049bb133111ebu;
     return h ^ (h >> 31);
 }
-uint64_t hki_hash_bytes(uint64_t h, const void *bytes, size_t n);
+HKI_EXPORT uint64_t hki_hash_bytes(uint64_t h, const void *bytes, size_t n);
 
 /* Seeded chance, an argument wherever it is needed. */
 typedef struct hki_prng {
@@ -84,15 +86,16 @@ uint64_t hki_prng_next(hki_prng *);
 uint64_t hki_prng_below(hki_prng *, uint64_t n);
 
 /* The only place that allocates. NULL when there is no memory; hki_free takes NULL. */
-void *hki_alloc(size_t bytes);                                 /* zeroed, 64-byte aligned */
-void *hki_alloc_unset(size_t bytes);                           /* not zeroed: for large tables */
+HKI_EXPORT void *hki_alloc(size_t bytes);                      /* zeroed, 64-byte aligned */
+HKI_EXPORT void *hki_alloc_unset(size_t bytes);                /* not zeroed: for large tables */
 void *hki_grow(void *old, size_t old_bytes, size_t new_bytes); /* frees old, but not on NULL */
 /* Zeroed. For numerous objects, since glibc spends two cache lines on each aligned one. */
-void *hki_alloc_unaligned(size_t bytes);
-void hki_free(void *);
+HKI_EXPORT void *hki_alloc_unaligned(size_t bytes);
+HKI_EXPORT void hki_free(void *);
 /* Grows *array, of which `used` elements are valid, to hold `more` further ones. Returns false
  * without memory, and leaves it unchanged. */
-bool hki_reserve(void **array, uint32_t used, uint32_t more, uint32_t *capacity, size_t elem_bytes);
+HKI_EXPORT bool hki_reserve(void **array, uint32_t used, uint32_t more, uint32_t *capacity,
+                            size_t elem_bytes);
 #define HKI_RESERVE(array, used, more, capacity)                                                   \
     hki_reserve((void **)&(array), used, more, &(capacity), sizeof *(array))
 /* Test hook: the n-th allocation from now fails (0 = never). */
@@ -105,7 +108,8 @@ typedef struct hki_writer {
     char *buf;
     size_t cap, len;
 } hki_writer;
-void hki_append(hki_writer *, const char *format, ...) __attribute__((format(printf, 2, 3)));
+HKI_EXPORT void hki_append(hki_writer *, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
 void hki_vappend(hki_writer *, const char *format, va_list) __attribute__((format(printf, 2, 0)));
 
 /* Writes an error message as snprintf does, and returns false. */

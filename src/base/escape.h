@@ -3,6 +3,8 @@
 #ifndef HKI_ESCAPE_H
 #define HKI_ESCAPE_H
 
+#include "base/export.h"
+
 #include <stddef.h>
 
 typedef enum hki_syntax {
@@ -21,7 +23,7 @@ size_t hki_escape(char *out, size_t capacity, const char *text);
 
 /* Returns the length of the longest prefix of `text` that has at most `limit` bytes and does not
  * split a UTF-8 sequence. */
-size_t hki_utf8_prefix(const char *text, size_t limit);
+HKI_EXPORT size_t hki_utf8_prefix(const char *text, size_t limit);
 /* Returns `bytes`, less the length of an incomplete UTF-8 sequence at the end of text[bytes]. */
 size_t hki_utf8_boundary(const char *text, size_t bytes);
 

@@ -28,14 +28,14 @@ typedef struct hki_strided {
 } hki_strided;
 
 /* The array is not empty. NULL fields cover the whole item. */
-void hki_strided_init(hki_strided *, void *data, size_t item_bytes, const hki_field *, int ndim,
-                      const ptrdiff_t *shape, const ptrdiff_t *strides);
+HKI_EXPORT void hki_strided_init(hki_strided *, void *data, size_t item_bytes, const hki_field *,
+                                 int ndim, const ptrdiff_t *shape, const ptrdiff_t *strides);
 /* Touches no byte between fields, on either side. */
-void hki_strided_copy(const hki_strided *, void *dense, bool to_dense);
+HKI_EXPORT void hki_strided_copy(const hki_strided *, void *dense, bool to_dense);
 /* Returns the bytes from the array's lowest address, which it stores, to its end. */
-size_t hki_strided_extent(const hki_strided *, uintptr_t *lowest);
+HKI_EXPORT size_t hki_strided_extent(const hki_strided *, uintptr_t *lowest);
 /* Returns whether they have a byte in common. Two columns of a matrix have none. */
-bool hki_strided_overlap(const hki_strided *, const hki_strided *);
+HKI_EXPORT bool hki_strided_overlap(const hki_strided *, const hki_strided *);
 
 /* The same for the arrays of unstable/layouts.h. */
 void hki_strided_pack(void *dense, const void *data, const hk_tool_strides *);

@@ -20,18 +20,18 @@ const char *hki_unquote(const char *text, size_t *len);
 char *hki_strip(char *text);
 
 /* Returns whether `text` spells `name`. A '_' or '-' of the name may be either, or be left out. */
-bool hki_name_is(const char *text, const char *name);
+HKI_EXPORT bool hki_name_is(const char *text, const char *name);
 /* Return whether `text`, which may be NULL, is one of on, true, yes, y, 1, enable(d), or one of
  * off, false, no, n, 0, none, disable(d). */
-bool hki_is_on(const char *text);
-bool hki_is_off(const char *text);
+HKI_EXPORT bool hki_is_on(const char *text);
+HKI_EXPORT bool hki_is_off(const char *text);
 
 /* Parses a whole decimal number in [low, high]. */
 bool hki_parse_integer(const char *text, uint64_t low, uint64_t high, uint64_t *value);
 /* Parses a floating-point number, as strtod does in the C locale. */
 bool hki_parse_real(const char *text, double *value);
 /* Parses "4096", "64K", "1.5M", "16 MiB". Prefixes are powers of 1024. */
-bool hki_parse_size(const char *text, uint64_t *bytes);
+HKI_EXPORT bool hki_parse_size(const char *text, uint64_t *bytes);
 /* Parses "FIRST-LAST", two sizes in ascending order. */
 bool hki_parse_range(const char *text, uint64_t *first, uint64_t *last);
 /* Parses "300ms", "10 s", "1h30m". A number without a unit is multiplied by unit_us. */
@@ -40,7 +40,7 @@ bool hki_parse_duration(const char *text, double unit_us, double *us);
  * on. A number without a unit is multiplied by unit_bytes_per_s. */
 bool hki_parse_bandwidth(const char *text, double unit_bytes_per_s, double *bytes_per_s);
 /* Parse the same into integers. The default units are seconds and bytes/s; a rate is at least 1. */
-bool hki_parse_time(const char *text, uint64_t *us);
+HKI_EXPORT bool hki_parse_time(const char *text, uint64_t *us);
 bool hki_parse_rate(const char *text, uint64_t *bytes_per_s);
 
 #endif

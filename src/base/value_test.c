@@ -3,7 +3,6 @@
 #include "base/value.h"
 #include "test.h"
 
-#include <hocket/unstable/settings.h>
 #include <stdio.h>
 
 #define REJECTED 424242 /* the output is left as it was */
@@ -83,10 +82,8 @@ static void ranges(void **state)
 
 static bool parse_flag(const char *text, uint64_t *flag)
 {
-    int on;
-    if (!hk_tool_switch(text, &on)) return false;
-    *flag = on;
-    return true;
+    *flag = hki_is_on(text);
+    return *flag || hki_is_off(text);
 }
 
 static void switches(void **state)

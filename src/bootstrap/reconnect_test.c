@@ -41,7 +41,7 @@ static _Noreturn void run_rank(hki_rendezvous_address *address, const int listen
 
 static void start_case(int transport, int point, bool with_identity)
 {
-    static const uint8_t identity[HK_TOOL_IDENTITY_BYTES];
+    static const uint8_t identity[HKI_IDENTITY_BYTES];
     const bool secret = transport == TCP_SECRET;
     hki_proof proof = {.security = secret ? HKI_DEFAULT : HKI_SECURITY_OFF,
                        .has_crypto = transport != TCP_PLAIN,

@@ -31,7 +31,7 @@ typedef struct connection {
     uint8_t head[HEAD];
     bool has_head, complete; /* in this round */
     bool closed;             /* by the other end, after its blob had come */
-    uint8_t identity[HK_TOOL_IDENTITY_BYTES];
+    uint8_t identity[HKI_IDENTITY_BYTES];
     bool identified; /* job identities have been exchanged */
 } connection;
 

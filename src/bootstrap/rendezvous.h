@@ -91,7 +91,7 @@ static inline uint64_t hki_rendezvous_job(const char *name)
 void hki_rendezvous_at(hki_rendezvous_address *, uint64_t job, const char *host, uint16_t port);
 /* Gives the ids of the calling thread the two IP addresses of its connection to the store that
  * carries them, which are then tried first. They must stay valid until it passes NULL. */
-void hki_rendezvous_set_store(const char *own, const char *there);
+HKI_EXPORT void hki_rendezvous_set_store(const char *own, const char *there);
 /* Listens at an address: its sockets in out[0..2), -1 for none. -errno with text on failure. */
 int hki_rendezvous_listen(hki_rendezvous_address *, int out[2], char text[HKI_RENDEZVOUS_TEXT]);
 /* Does the same, but waits until the deadline while another job bootstraps at the address. */
@@ -120,7 +120,7 @@ bool hki_rendezvous_await_root(const hki_rendezvous_address *, uint32_t rank, hk
 /* Makes an id, and listens for those who will have it. -errno on failure. */
 int hki_id_create(hk_id *);
 /* Does the same for a caller that knows whether all ranks are on this machine. */
-int hki_id_create_for(hk_id *, bool all_here);
+HKI_EXPORT int hki_id_create_for(hk_id *, bool all_here);
 /* Writes an address as an id, with as many IP addresses as there is room for. */
 void hki_id_write(const hki_rendezvous_address *, hk_id *);
 /* Its address; false: these bytes are no id. */
@@ -137,9 +137,9 @@ bool hki_id_is_remote(const hk_id *);
 void hki_id_close(const hk_id *);
 /* Listens for the creator of `id` (connect_back.h), and adds that address as the one of `rank`.
  * Returns false, with zeros, if the creator is on this host, or if there is no port. */
-bool hki_id_listen_back(const hk_id *id, uint32_t rank, hk_id *address);
+HKI_EXPORT bool hki_id_listen_back(const hk_id *id, uint32_t rank, hk_id *address);
 /* Calls hki_connect_back_add with an address of hki_id_create_for. Ignores an invalid one. */
-void hki_id_add_back(const hk_id *id, uint32_t rank, const hk_id *address);
+HKI_EXPORT void hki_id_add_back(const hk_id *id, uint32_t rank, const hk_id *address);
 
 /* ---- last_meeting.c: who met at an address before. Any thread may call these functions */
 /* All ranks have met there. hellos NULL: they could not, so what was known is forgotten, as another

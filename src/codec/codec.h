@@ -78,8 +78,8 @@ typedef struct hki_wire {
 } hki_wire;
 
 /* "off", "auto" or a codec; NULL: off. false: there is none of that name. */
-bool hki_wire_parse(const char *, hki_wire *);
+HKI_EXPORT bool hki_wire_parse(const char *, hki_wire *);
 /* Returns the canonical spelling of such a text, or NULL if it is NULL or unknown. */
-const char *hki_wire_name(const char *);
+HKI_EXPORT const char *hki_wire_name(const char *);
 
 #endif

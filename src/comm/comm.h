@@ -127,7 +127,7 @@ static inline hki_call hki_comm_call(const hk_comm *comm)
 /* ---- wire.c */
 void hki_wire_log(const hk_comm *); /* on rank 0: what `auto` has come to */
 /* Returns why `op` cannot use this format here. Or returns NULL, and sets the codec of `auto`. */
-const char *hki_wire_objection(const hk_comm *, hki_op, hki_wire *);
+HKI_EXPORT const char *hki_wire_objection(const hk_comm *, hki_op, hki_wire *);
 /* Sets the codec of a call that is described otherwise. asked: the call's own, or NULL. HK_INVALID,
  * HK_UNSUPPORTED with text. */
 hk_status hki_wire_choose(hk_comm *, const char *asked, hki_wish, hki_call *);
@@ -135,15 +135,15 @@ hk_status hki_wire_choose(hk_comm *, const char *asked, hki_wish, hki_call *);
 /* ---- error.c: the sentence of a failure, kept per communicator and, without one, per thread. The
  * lock need not be held */
 /* Returns the status. */
-hk_status hki_error(hk_comm *, hk_status, const char *format, ...)
+HKI_EXPORT hk_status hki_error(hk_comm *, hk_status, const char *format, ...)
     __attribute__((cold, format(printf, 3, 4)));
 const char *hki_last_error(const hk_comm *); /* as hk_last_error */
-void hki_error_forget(const hk_comm *);      /* the calling thread's last error on it */
+HKI_EXPORT void hki_error_forget(const hk_comm *);      /* the calling thread's last error on it */
 /* Makes the loss of `peer` the error of a send or receive, on a communicator that is not broken.
  * Returns the status. The lock is held. */
 hk_status hki_error_lost_peer(hk_comm *, const hki_signature *, uint64_t seq, uint32_t peer);
 /* What is wrong with it, as a status and a sentence. */
-hk_status hki_comm_unusable(const hk_comm *);
+HKI_EXPORT hk_status hki_comm_unusable(const hk_comm *);
 /* A usable communicator of this process? Otherwise the status to return. */
 static inline hk_status hki_comm_usable(const hk_comm *comm)
 {

@@ -27,7 +27,7 @@ void hki_comm_abort_with(hk_comm *, const atomic_bool *aborted);
 void hki_comm_discard(hk_comm *);
 
 /* Sets hki_peer.flags for the next bootstrap of the calling thread. */
-void hki_comm_set_bootstrap_flags(uint32_t);
+HKI_EXPORT void hki_comm_set_bootstrap_flags(uint32_t);
 
 /* These implement the public functions of the same names. */
 hk_status hki_comm_create_env(hk_comm **, const hk_config *);

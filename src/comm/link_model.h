@@ -12,7 +12,7 @@ bool hki_comm_set_links(hk_comm *, const hki_link_facts *of_host);
 /* Makes a communicator without calls in flight sum like all groups of its size in the block's job
  * (plan/siblings.h). `members` has each rank's index there. Without a block, it sums by its own
  * layout. Returns false without memory. */
-bool hki_comm_set_model(hk_comm *, const hki_peers *block, const uint32_t *members);
+HKI_EXPORT bool hki_comm_set_model(hk_comm *, const hki_peers *block, const uint32_t *members);
 /* Gives the peers and the flight record these values. No plan depends on them. */
 void hki_links_publish(hk_comm *, const hki_link_facts *of_host);
 void hki_links_log_streams(const hk_comm *); /* on rank 0 */

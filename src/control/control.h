@@ -11,7 +11,7 @@
 bool hki_routes_open(hki_routes *, hki_joining with, hki_end *control, uint32_t wanted);
 
 /* The listener and connections of a process, shared by its communicators. */
-extern const hki_end_ops hki_control_plane;
+HKI_EXPORT extern const hki_end_ops hki_control_plane;
 
 /* Return the two sides of a communicator's control plane, or NULL on failure. Their transports are
  * shared memory and TCP until the caller sets others. `own` is the local side's status block. */

@@ -3,7 +3,7 @@
 #include "control/query.h"
 
 #include "control/control.h"
-#include "inspect/flight.h"
+#include "comm/records/flight.h"
 #include "net/tcp/tcp_door.h"
 #include "test.h"
 

@@ -180,9 +180,9 @@ uint64_t hki_remote_waits(hki_board *, uint32_t rank, uint64_t now_us, uint32_t 
 /* ---- heartbeat.c */
 void hki_remote_record_reply(hki_remote *, uint32_t rank, uint64_t entered, uint64_t finished);
 /* Returns the token of a process that has just requested a heartbeat, or 0. */
-uint64_t hki_remote_waiter(const hki_control *, uint64_t now_us);
+HKI_EXPORT uint64_t hki_remote_waiter(const hki_control *, uint64_t now_us);
 /* Returns whether a process has ended without a goodbye. */
-bool hki_remote_is_unannounced(const hki_control *, uint64_t token);
+HKI_EXPORT bool hki_remote_is_unannounced(const hki_control *, uint64_t token);
 void hki_remote_request_heartbeat(hki_remote *, uint32_t rank, hki_link *, uint64_t now_us);
 void hki_remote_on_heartbeat(hki_remote *, uint32_t rank, hki_link *, const hki_frame *);
 void hki_remote_probe_broken(hki_remote *);

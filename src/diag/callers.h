@@ -28,7 +28,7 @@ typedef struct hki_callers {
 } hki_callers;
 
 /* Registers the calling thread as one of the program, and returns its id. */
-uint32_t hki_callers_enter(struct hki_recorder *);
+HKI_EXPORT uint32_t hki_callers_enter(struct hki_recorder *);
 /* Notes that the calling thread is about to make a call on a communicator. */
 void hki_callers_add_call(struct hki_recorder *, hk_flight_comm *, uint64_t runtime_id);
 /* Notes that the calling thread makes calls for another one. */
@@ -36,10 +36,10 @@ void hki_callers_add_helper(void);
 /* Returns the id of the calling thread, which waits for a call, or 0 if it is not the program's. */
 uint32_t hki_callers_await(struct hki_recorder *, bool blocks_in_receive);
 /* Forgets threads that have ended. */
-void hki_callers_prune(struct hki_recorder *);
+HKI_EXPORT void hki_callers_prune(struct hki_recorder *);
 
 /* Returns whether the wait of a thread, in the record's call `number`, leaves the worker free. */
-bool hki_callers_is_side(const struct hki_recorder *, uint32_t thread, uint64_t number);
+HKI_EXPORT bool hki_callers_is_side(const struct hki_recorder *, uint32_t thread, uint64_t number);
 /* Adds the thread, and the kind of such a wait, to its entry. */
 void hki_callers_describe(const struct hki_recorder *, hk_flight_comm *, uint32_t thread,
                           uint64_t number);

@@ -33,9 +33,9 @@ hki_flight_file *hki_flight_file_create(const char *name, size_t bytes, hki_flig
                                         bool *no_memory);
 void hki_flight_file_close(hki_flight_file *); /* accepts NULL */
 /* From now on, files that may be kept stay open until the exit code is known. */
-void hki_flight_files_defer(void);
+HKI_EXPORT void hki_flight_files_defer(void);
 /* Finalizes all open files, which stay mapped. */
-void hki_flight_files_exit(int exit_code);
+HKI_EXPORT void hki_flight_files_exit(int exit_code);
 /* Makes a forked child forget its parent's files. */
 void hki_flight_files_after_fork(void);
 

@@ -6,16 +6,17 @@
 #include "diag/recorder.h"
 
 /* Adds or updates a wait, if it is long. `calls_before` is the call counter at its begin. */
-void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *, uint64_t calls_before);
+HKI_EXPORT void hki_history_add_wait(hki_flight_record *, const hk_flight_comm *,
+                                     uint64_t calls_before);
 /* Adds a sample, or extends the one with the same line and calls. That one's activity changes only
  * if `is_repeated`: a blocked thread also runs for a moment, as when a signal wakes it. */
-void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *, uint32_t thread,
-                            bool is_repeated);
+HKI_EXPORT void hki_history_add_sample(hki_flight_record *, const hk_flight_sample *,
+                                       uint32_t thread, bool is_repeated);
 /* Sets the stack of the site that is about to be added. */
 void hki_history_add_stack(hki_recorder *, const hk_flight_stack *);
 /* Notes that the program has been handling a signal since then. */
-void hki_history_interrupt(hki_flight_record *, int signal, uint64_t since_ns);
+HKI_EXPORT void hki_history_interrupt(hki_flight_record *, int signal, uint64_t since_ns);
 /* Returns whether it may still be doing so. */
-bool hki_history_is_interrupted(const hki_flight_record *);
+HKI_EXPORT bool hki_history_is_interrupted(const hki_flight_record *);
 
 #endif

@@ -10,10 +10,10 @@
 void hki_job_log_open(hk_flight_log *);
 /* Adds an event that began `age_ns` ago, or rewords the one of that kind and key. A full log drops
  * its oldest stall, or else the oldest event after the start. */
-__attribute__((format(printf, 5, 6))) void hki_job_log_add(hki_flight_record *,
-                                                           hk_flight_event_kind, uint32_t key,
-                                                           uint64_t age_ns, const char *format,
-                                                           ...);
+HKI_EXPORT __attribute__((format(printf, 5, 6))) void hki_job_log_add(hki_flight_record *,
+                                                                      hk_flight_event_kind,
+                                                                      uint32_t key, uint64_t age_ns,
+                                                                      const char *format, ...);
 bool hki_job_log_has(const hk_flight_log *, hk_flight_event_kind);
 
 static inline bool hki_job_log_is_event(const hk_flight_event *e, uint32_t kind, uint32_t key)

@@ -55,7 +55,7 @@ int hki_live_trace_add_comm(hki_live_trace *, const hk_tool_trace *head);
 /* Ignores an event that began before the trace. NULL stands for the trace of the process, if there
  * is one. */
 void hki_live_trace_put(hki_live_trace *, int comm, const hk_tool_event *);
-void hki_live_trace_sample(hki_live_trace *, const char *activity, const char *line);
+HKI_EXPORT void hki_live_trace_sample(hki_live_trace *, const char *activity, const char *line);
 /* Passes at most `bytes` of what its file has so far to `write`. */
 void hki_live_trace_read(const hki_live_trace *, uint64_t offset, size_t bytes,
                          void (*write)(void *arg, const void *bytes, size_t n), void *arg);

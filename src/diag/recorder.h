@@ -72,8 +72,9 @@ uint64_t hki_recorder_pid_namespace(void);
 /* Returns an entry for a new communicator, or NULL if all are in use. */
 hk_flight_comm *hki_recorder_add_comm(hki_recorder *, uint64_t uid, uint32_t rank, uint32_t ranks);
 /* The same for one that cannot become the job's. */
-hk_flight_comm *hki_recorder_add_entry(hki_recorder *, uint64_t uid, uint32_t rank, uint32_t ranks);
-void hki_recorder_remove_comm(hki_recorder *, hk_flight_comm *);
+HKI_EXPORT hk_flight_comm *hki_recorder_add_entry(hki_recorder *, uint64_t uid, uint32_t rank,
+                                                  uint32_t ranks);
+HKI_EXPORT void hki_recorder_remove_comm(hki_recorder *, hk_flight_comm *);
 /* Makes a communicator the job's, in place of one that was shrunk or grown. */
 void hki_recorder_replace_job(hki_recorder *, const hk_flight_comm *);
 /* Notes why hk_comm_shrink returns HK_NO_QUORUM, until the process has a job again. */
@@ -83,14 +84,14 @@ void hki_recorder_begin_bootstrap(hki_recorder *, uint64_t name, uint32_t rank, 
 void hki_recorder_end_bootstrap(hki_recorder *, bool succeeded, uint32_t link_mb_per_s);
 /* Notes the addresses and the last error of a bootstrap. NULL keeps a text, and a long one is cut.
  * They stay until a bootstrap begins or succeeds. */
-void hki_recorder_note_bootstrap(hki_recorder *, const char *listens, const char *dials,
-                                 const char *error);
+HKI_EXPORT void hki_recorder_note_bootstrap(hki_recorder *, const char *listens, const char *dials,
+                                            const char *error);
 /* Notes that the program is ending by its own decision. */
 void hki_recorder_exiting(hki_recorder *);
-void hki_recorder_exception(hki_recorder *, const char *text);
+HKI_EXPORT void hki_recorder_exception(hki_recorder *, const char *text);
 /* Notes the end of a local rank, or more about it. Ignores one that follows another rank's end or
  * failure, unless the program has continued since. */
-void hki_recorder_peer_exit(hki_recorder *, hk_flight_exit);
+HKI_EXPORT void hki_recorder_peer_exit(hki_recorder *, hk_flight_exit);
 static inline bool hki_recorder_is_exiting(const hki_recorder *r)
 {
     return __atomic_load_n(&r->record->header.exited, __ATOMIC_RELAXED);
@@ -142,7 +143,7 @@ static inline bool hki_recorder_is_issuer(const hki_recorder *r)
 void hki_recorder_begin_wait(hki_recorder *, bool is_issuer, uint64_t now_ns);
 void hki_recorder_end_wait(hki_recorder *, bool is_issuer, uint64_t now_ns);
 /* Brings the counters and their checkpoints up to date. */
-void hki_recorder_update(hki_recorder *, uint64_t now_ns);
+HKI_EXPORT void hki_recorder_update(hki_recorder *, uint64_t now_ns);
 
 /* Returns the time in which the program was blocked, less the progress thread's CPU time, which
  * blocks it on a shared core. So it can fall. */

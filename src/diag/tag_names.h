@@ -6,7 +6,7 @@
 #include "diag/recorder.h"
 
 /* Stores the name for this process, and in the flight record. NULL removes it from the record. */
-void hki_tag_name_set(hki_recorder *, int32_t tag, const char *name);
+HKI_EXPORT void hki_tag_name_set(hki_recorder *, int32_t tag, const char *name);
 /* Returns false, and leaves `out` unchanged, if the tag has no name. */
 bool hki_tag_name_get(int32_t tag, char *out, size_t capacity);
 

@@ -132,14 +132,14 @@ typedef struct hki_engine {
 
 /* The process-wide engine, counted; NULL with status and text. No engine's lock is held in these
  * three. */
-hki_engine *hki_engine_get(hk_status *status, char error[160]);
+HKI_EXPORT hki_engine *hki_engine_get(hk_status *status, char error[160]);
 /* n engines of one thread group; false with text, and no engine, if memory or descriptors are
  * short. */
 bool hki_engine_thread_group(hki_engine **engines, uint32_t n, char error[160]);
 /* Gives up one use. The engine may be gone after this. */
-void hki_engine_put(hki_engine *);
+HKI_EXPORT void hki_engine_put(hki_engine *);
 /* The process-wide engine if there is one, counted. */
-hki_engine *hki_engine_present(void);
+HKI_EXPORT hki_engine *hki_engine_present(void);
 /* Delivers what was sent, and tells all peers that this process exits cleanly. No lock is held. */
 void hki_engine_announce_exit(void);
 /* This process's record in the launcher's file; NULL: there is none. */
@@ -154,7 +154,7 @@ void hki_engine_place_head(hki_engine *, bool together);
 int32_t hki_launcher_end(int32_t pid);
 
 /* fork() generation now: an engine of another generation belongs to the parent. */
-extern _Atomic uint64_t hki_forks; /* counted by forked children */
+HKI_EXPORT extern _Atomic uint64_t hki_forks; /* counted by forked children */
 static inline uint64_t hki_fork_generation(void)
 {
     return atomic_load_explicit(&hki_forks, memory_order_relaxed);
@@ -174,7 +174,7 @@ void hki_engine_drain(hki_engine *);
  * memory with this one it sees within half a second that they have died. */
 void hki_engine_check(hki_engine *, uint64_t now_us);
 /* Begins or ends a live trace if that is due. */
-void hki_engine_follow_live_trace(hki_engine *, uint64_t now_ns);
+HKI_EXPORT void hki_engine_follow_live_trace(hki_engine *, uint64_t now_ns);
 /* Tells all pollers that a process is lost. */
 void hki_engine_lost(hki_engine *, const hki_loss *);
 /* Does anything wait for room in the kernel's buffers? */
@@ -195,7 +195,7 @@ void hki_callback_queue(hki_engine *, hki_callback *);
  * waiting caller, but not while it runs one. */
 void hki_callbacks_run(hki_engine *, bool caller);
 /* Is this thread in a callback? The lock need not be held. */
-bool hki_in_callback(void);
+HKI_EXPORT bool hki_in_callback(void);
 
 /* ---- engine/peer_map.c and engine.c; the lock is held */
 /* The counted view of a segment: one that is mapped already, or else of a descriptor that others
@@ -222,7 +222,7 @@ void hki_engine_forget_job(hki_engine *, hki_job *);
 void hki_set_spins(hki_engine *);
 /* Makes progress until done(arg), which is called with the lock, or the deadline; false: gave up.
  * UINT64_MAX: no deadline. */
-bool hki_engine_wait(hki_engine *, bool (*done)(void *), void *arg, uint64_t give_up_us);
+HKI_EXPORT bool hki_engine_wait(hki_engine *, bool (*done)(void *), void *arg, uint64_t give_up_us);
 /* The same, but beside other threads it may leave progress to them. */
 bool hki_engine_wait_for(hki_engine *, bool (*done)(void *), void *arg, uint64_t give_up_us,
                          const hki_completion *);

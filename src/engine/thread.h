@@ -48,7 +48,7 @@ typedef struct hki_completion {
 
 /* ---- handover.c */
 /* Tells the policy that a caller is about to issue, test or wait for an operation. */
-void hki_progress_enter(struct hki_engine *);
+HKI_EXPORT void hki_progress_enter(struct hki_engine *);
 /* Tells it that the caller issues a request of this size. Sets `lazy`. */
 void hki_progress_request(struct hki_engine *, size_t bytes);
 /* Tells it that the caller will wait for the request that it issues next. Returns true if waits
@@ -56,11 +56,11 @@ void hki_progress_request(struct hki_engine *, size_t bytes);
  * nobody. In case no wait follows, the thread then wakes a few times a second. */
 bool hki_progress_defer(struct hki_engine *);
 /* Something is unfinished: if nobody makes progress on it, the progress thread must. */
-void hki_progress_need(struct hki_engine *);
+HKI_EXPORT void hki_progress_need(struct hki_engine *);
 /* The same without a system call, except to wake the thread once. */
 void hki_progress_need_after_poll(struct hki_engine *);
 /* Wakes the thread at once, for work that no caller may wait for. */
-void hki_progress_need_now(struct hki_engine *);
+HKI_EXPORT void hki_progress_need_now(struct hki_engine *);
 /* The same from anywhere, without the lock. */
 void hki_progress_poke(struct hki_engine *);
 /* For the thread: returns whether the caller that left unfinished work is still expected back. */

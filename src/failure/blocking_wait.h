@@ -14,7 +14,7 @@ typedef enum hki_other_threads {
 } hki_other_threads;
 
 /* Set by a binding around each slice of a wait without a limit. */
-extern _Thread_local hki_other_threads hki_wait_others;
+HKI_EXPORT extern _Thread_local hki_other_threads hki_wait_others;
 
 /* It ends when one of the requests is over. Entries may be NULL. */
 typedef struct hki_blocking_wait {

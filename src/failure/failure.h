@@ -52,7 +52,7 @@ static inline bool hki_failure_awaits_any(const hk_request *t)
 /* ---- detect.c */
 /* Looks after time limits, dead peers, reports of other ranks and calls that differ; warns of
  * stalls. */
-void hki_failure_check(hki_failure *, hki_tasks *, uint64_t now_us);
+HKI_EXPORT void hki_failure_check(hki_failure *, hki_tasks *, uint64_t now_us);
 /* The communicator could not end within its time limit: others have not taken what this rank sent.
  * Breaks it because of the rank that holds them up. */
 void hki_failure_not_drained(hki_failure *, hki_tasks *, uint64_t now_us);
@@ -61,7 +61,7 @@ void hki_failure_not_drained(hki_failure *, hki_tasks *, uint64_t now_us);
  * it has one to the next but one too, and so on: what one rank notices reaches all who wait. */
 void hki_failure_watch(hki_failure *, const hki_tasks *, uint64_t now_us);
 /* A cheap look before each operation: did another rank fail, or somebody abort? */
-bool hki_failure_alarmed(const hki_tasks *);
+HKI_EXPORT bool hki_failure_alarmed(const hki_tasks *);
 
 /* Has this rank waited for long enough, after it noticed that another one was lost, to see which
  * others are and how they ended? To be called from then on until it says so. */
@@ -85,7 +85,7 @@ hk_flight_state hki_flight_state_of(hki_presence);
 /* Returns a peer without a token if `rank` is none. */
 hk_flight_peer hki_flight_peer_of(const hki_routes *, uint32_t rank, hk_flight_state);
 /* Records the communicator's longest wait, if it has one. Cheap if called often. */
-void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
+HKI_EXPORT void hki_failure_record_wait(const hki_failure *, hki_tasks *, uint64_t now_us);
 /* Records why it broke, before its tasks fail. */
 void hki_failure_record(const hki_failure *, hki_tasks *);
 /* Only adds it to the job's history. */
@@ -122,7 +122,8 @@ bool hki_failure_misses(const hki_tasks *, uint32_t rank);
 /* Returns true if a rank that a transport has lost breaks the communicator, whoever needs it. */
 bool hki_failure_crashed(const hki_failure *, const hki_tasks *, uint32_t rank, uint64_t now_us);
 /* Returns a rank of this host that has died, even if no operation needs it, or UINT32_MAX. */
-uint32_t hki_failure_dead_on_host(const hki_failure *, const hki_tasks *, uint64_t now_us);
+HKI_EXPORT uint32_t hki_failure_dead_on_host(const hki_failure *, const hki_tasks *,
+                                             uint64_t now_us);
 /* Returns a rank that is gone although a pending operation needs it, or UINT32_MAX. Sends and
  * receives that name their peer are left to the caller. `task` gets the operation to name. */
 uint32_t hki_failure_missing_peer(hki_failure *, const hki_tasks *, uint64_t now_us,
@@ -142,7 +143,7 @@ void hki_failure_check_receivers(hki_failure *, hki_tasks *, hki_op, uint32_t ro
                                  const size_t *counts);
 /* Once only collectives have failed, this fails the sends and receives whose peers are gone.
  * hki_failure_check follows, with the same arguments. */
-void hki_failure_check_peers(hki_failure *, hki_tasks *, uint64_t now_us);
+HKI_EXPORT void hki_failure_check_peers(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Describes why such a call has failed, and returns its status. */
 hk_status hki_failure_peer_text(const hki_failure *, const hki_tasks *, const hki_signature *,
                                 uint64_t seq, uint32_t peer, char out[HKI_TEXT]);
@@ -164,11 +165,11 @@ bool hki_mismatch_agrees(hki_tasks *, uint32_t rank, uint64_t seq);
 /* ---- notify.c */
 /* Breaks the communicator for the fault that was recorded. If calls differ, it does so as soon as
  * it is known what all ranks called, or a moment later: until then it is to be called again. */
-void hki_failure_handle(hki_failure *, hki_tasks *, uint64_t now_us);
+HKI_EXPORT void hki_failure_handle(hki_failure *, hki_tasks *, uint64_t now_us);
 /* Breaks the communicator because of rank `culprit`, and notifies the others. task: the operation
  * that suffers; NULL: none. */
-void hki_failure_break(hki_failure *, hki_tasks *, hk_status, uint32_t culprit,
-                       const hk_request *task, uint64_t now_us);
+HKI_EXPORT void hki_failure_break(hki_failure *, hki_tasks *, hk_status, uint32_t culprit,
+                                  const hk_request *task, uint64_t now_us);
 /* Returns the one rank that a report ends under HK_SCOPE_PEER, or UINT32_MAX if it ends all. */
 uint32_t hki_failure_ended_rank(const hki_failure_report *);
 /* If the report is about a broken connection of `rank`, which lives, returns the peer, or the

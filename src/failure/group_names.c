@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * Adds the name from hk_tool_name_group to a group's messages. */
+ * Adds the name from hki_name_group to a group's messages. */
 #include "failure/failure.h"
 
 #include "diag/log.h"

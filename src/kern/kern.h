@@ -135,7 +135,7 @@ void hki_copy_by(hki_stores, void *dst, const void *src, size_t bytes);
 void hki_fold_streaming(hki_folder, size_t elem_bytes, void *cached, void *const *streamed,
                         unsigned nstreamed, const void *const *src, unsigned nsrc, size_t count,
                         const hki_reduction *r, bool apply_scaling);
-void hki_copy_streaming(void *dst, const void *src, size_t bytes);
+HKI_EXPORT void hki_copy_streaming(void *dst, const void *src, size_t bytes);
 /* Streams a header of less than a cache line and at least a line of payload to the start of a line.
  * It overwrites the rest of the last line, since a partial line would have to be fetched. */
 void hki_copy_streaming_message(void *dst, const void *header, size_t header_bytes,

@@ -56,7 +56,7 @@ typedef struct hki_peer {
     uint32_t latency_ns; /* of that link; 0: not known */
     uint32_t round_trip_us; /* the longest that was measured for its host; 0: none */
     uint32_t root_round_trip_us; /* of its TCP connection to the bootstrap root; 0: it had none */
-    uint32_t flags;         /* of hk_tool_bootstrap_set_flags */
+    uint32_t flags;         /* of hki_comm_set_bootstrap_flags */
     uint32_t hop;           /* its host's index in hki_peers.hop_ns */
     uint32_t site;          /* equal for the hosts that share an uplink */
     char site_name[HKI_SITE_BYTES]; /* empty unless HOCKET_SITE or Slurm gives one */

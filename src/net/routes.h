@@ -20,7 +20,7 @@ typedef struct hki_routes {
     hki_bulletin *bulletin;    /* where this rank publishes what it does */
     hki_port *port[HKI_PORTS]; /* by channel, to all ranks */
     hki_port *local_port[HKI_PORTS], *remote_port[HKI_PORTS];
-    uint32_t *job_ranks; /* with the name, from hk_tool_name_group; may be NULL */
+    uint32_t *job_ranks; /* with the name, from hki_name_group; may be NULL */
     char group_name[24];
 } hki_routes;
 

@@ -11,13 +11,15 @@
 #ifndef HKI_CLOCK_H
 #define HKI_CLOCK_H
 
+#include "base/export.h"
+
 #include <stdint.h>
 
 #define HKI_CLOCK_STEP_US 250000
 #define HKI_CLOCK_SLICE_US 100000 /* how long a timed wait sleeps between two readings */
 
 /* Returns CLOCK_MONOTONIC minus the timeout clock, as of the last reading. */
-uint64_t hki_clock_offset_us(void);
+HKI_EXPORT uint64_t hki_clock_offset_us(void);
 /* Counts all time since the last reading. Call it after a blocking call that cannot be sliced. */
 void hki_clock_count_gap(void);
 

@@ -12,7 +12,7 @@
 const char *hki_env(const char *name);
 /* Replaces variables for the calling thread, until it passes NULL. `pairs` has a name and a value
  * for each, then NULL, and is not copied. */
-void hki_env_override(const char *const *pairs);
+HKI_EXPORT void hki_env_override(const char *const *pairs);
 /* Returns `given` unless it is NULL, else the value, else the default, which may be NULL. */
 const char *hki_env_text(const char *name, const char *given);
 /* Returns the path, or NULL if the variable is unset, off, or turns on the default location. */
@@ -21,7 +21,7 @@ const char *hki_env_path(const char *name);
 bool hki_env_value(const char *name, const char *given, uint64_t *value, char error[160]);
 /* Parses a value of a row that is neither text nor path. A choice yields its index. A number, size,
  * duration or rate that is off or auto yields 0. */
-bool hki_setting_parse(const hki_setting *, const char *text, uint64_t *value);
+HKI_EXPORT bool hki_setting_parse(const hki_setting *, const char *text, uint64_t *value);
 /* Finds a variable whose name is close to a known one, and returns both names. */
 bool hki_env_misspelt(char wrong[64], const char **right);
 

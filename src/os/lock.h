@@ -20,10 +20,10 @@ enum { HKI_LOCK_FREE, HKI_LOCK_HELD, HKI_LOCK_WANTED };
 
 /* Sleeps while *word is value, timeout_us at most (UINT64_MAX: no limit); may return early. Within
  * one process. */
-void hki_futex_wait(_Atomic uint32_t *word, uint32_t value, uint64_t timeout_us);
-void hki_futex_wake(_Atomic uint32_t *word, bool all);
+HKI_EXPORT void hki_futex_wait(_Atomic uint32_t *word, uint32_t value, uint64_t timeout_us);
+HKI_EXPORT void hki_futex_wake(_Atomic uint32_t *word, bool all);
 
-void hki_lock_wait(hki_lock *); /* the slow half of taking it */
+HKI_EXPORT void hki_lock_wait(hki_lock *); /* the slow half of taking it */
 
 /* For exit and fork, which a signal handler may call while its own thread holds the lock. Gives up
  * soon in that case. Another thread gets seconds, because a loaded host may have preempted it. */

@@ -30,8 +30,8 @@
     })
 
 /* ---- Time, chance, processors */
-uint64_t hki_now_us(void);         /* for timeouts: stands still in a suspension (os/clock.h) */
-uint64_t hki_now_ns(void);         /* CLOCK_MONOTONIC */
+HKI_EXPORT uint64_t hki_now_us(void); /* for timeouts: stands still in a suspension (os/clock.h) */
+HKI_EXPORT uint64_t hki_now_ns(void); /* CLOCK_MONOTONIC */
 uint64_t hki_unix_ns(void);        /* CLOCK_REALTIME */
 uint64_t hki_clock_ns(clockid_t);  /* 0 for the CPU-time clock of a thread that has ended */
 uint64_t hki_thread_cpu_ns(void);  /* CPU time of the calling thread; a system call */
@@ -55,7 +55,7 @@ size_t hki_cache_bytes(void);      /* of this CPU's last-level cache, or a guess
 uint32_t hki_cache_cpus(uint32_t *of); /* that share it; UINT32_MAX: not known. of: all CPUs */
 uint32_t hki_affinity(uint64_t *mask); /* mask: NULL, or 16 words that gain CPUs modulo 1024 */
 uint32_t hki_cpu_model(char name[64]); /* returns how many CPUs there are, whoever may use them */
-uint64_t hki_available_bytes(void);    /* of memory, within cgroup limits; 0: not known */
+HKI_EXPORT uint64_t hki_available_bytes(void); /* of memory, within cgroup limits; 0: not known */
 
 /* ---- Who am I */
 void hki_hostname(char out[64]);
@@ -85,7 +85,8 @@ void hki_why_text(int error, char out[HKI_WHY]);
 /* ---- Plain files */
 /* Formats a short path, as in /proc or /sys. It is valid until the end of the enclosing block. */
 #define HKI_PATH(...) hki_format_path((char[256]){0}, __VA_ARGS__)
-const char *hki_format_path(char out[256], const char *, ...) __attribute__((format(printf, 2, 3)));
+HKI_EXPORT const char *hki_format_path(char out[256], const char *, ...)
+    __attribute__((format(printf, 2, 3)));
 /* One that is there already will do, if it can be written to. */
 int hki_folder_make(const char *path);
 int hki_file_create(const char *path);                   /* to be written, emptied if it is there */
@@ -96,9 +97,10 @@ typedef struct hki_file_facts {
     size_t bytes;
 } hki_file_facts;
 /* The first `most` bytes of a file, if it is a regular one: how many there are, or -errno. */
-ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts *);
+HKI_EXPORT ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts *);
 /* Applies fscanf to the start of a file. Returns EOF if the file cannot be opened. */
-int hki_file_scan(const char *path, const char *format, ...) __attribute__((format(scanf, 2, 3)));
+HKI_EXPORT int hki_file_scan(const char *path, const char *format, ...)
+    __attribute__((format(scanf, 2, 3)));
 
 /* ---- Shared memory files */
 /* A sealed memory file of that size (sparse); -errno if the kernel refuses. */
@@ -222,17 +224,17 @@ ssize_t hki_sock_write2(int fd, const void *a, size_t an, const void *b, size_t 
 int hki_read_full(int fd, void *buf, size_t n, uint64_t deadline_us);
 int hki_write_full(int fd, const void *buf, size_t n, uint64_t deadline_us);
 /* Waits until fd is readable (or writable): 1, 0 at the deadline. */
-int hki_poll_fd(int fd, bool write, uint64_t deadline_us);
+HKI_EXPORT int hki_poll_fd(int fd, bool write, uint64_t deadline_us);
 int hki_set_nonblocking(int fd); /* for a descriptor that a library has opened */
-void hki_close(int fd);          /* nothing if it is negative */
+HKI_EXPORT void hki_close(int fd); /* nothing if it is negative */
 
 /* ---- Readiness of many descriptors */
-int hki_epoll(void);
-int hki_epoll_add(int ep, int fd, bool in, bool out, uint64_t data);
+HKI_EXPORT int hki_epoll(void);
+HKI_EXPORT int hki_epoll_add(int ep, int fd, bool in, bool out, uint64_t data);
 int hki_epoll_mod(int ep, int fd, bool in, bool out, uint64_t data);
-void hki_epoll_del(int ep, int fd);
+HKI_EXPORT void hki_epoll_del(int ep, int fd);
 /* Sleeps up to ms; fills data[] of ready ones, returns how many. */
-int hki_epoll_wait(int ep, uint64_t *data, int max, int ms);
+HKI_EXPORT int hki_epoll_wait(int ep, uint64_t *data, int max, int ms);
 /* Sleeps for less than a second, or until the descriptor (-1: none) is readable. */
 void hki_sleep_us(int fd, uint32_t us);
 

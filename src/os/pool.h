@@ -7,12 +7,12 @@
 #include "base/base.h"
 
 /* Returns uninitialized memory, aligned to 64 bytes, or NULL. */
-void *hki_pool_alloc(size_t bytes);
+HKI_EXPORT void *hki_pool_alloc(size_t bytes);
 /* Takes NULL too. */
-void hki_pool_free(void *);
+HKI_EXPORT void hki_pool_free(void *);
 /* Frees the buffers that are not in use. */
 void hki_pool_release(void);
 /* Returns how many large buffers were used, and how many of them were new. */
-void hki_pool_counts(uint64_t *used, uint64_t *fresh);
+HKI_EXPORT void hki_pool_counts(uint64_t *used, uint64_t *fresh);
 
 #endif

@@ -20,13 +20,13 @@ typedef struct hki_process_facts {
 hki_process_facts hki_process_facts_of(int pid);
 
 /* Returns a descriptor that is readable once the process has ended, or -errno. Needs Linux 5.3. */
-int hki_pidfd_open(int pid);
+HKI_EXPORT int hki_pidfd_open(int pid);
 /* Like hki_exit_status. From Linux 6.15 on, it also knows a process that has been reaped. */
-int32_t hki_pidfd_exit_status(int pidfd, int pid);
+HKI_EXPORT int32_t hki_pidfd_exit_status(int pidfd, int pid);
 /* Returns the signal that this thread gets when its parent ends, or 0. */
 int hki_parent_death_signal(void);
 /* Makes the calling thread run sooner after a wakeup, with the same share of the CPU. It needs no
  * privilege, and has no effect before Linux 6.12. */
-void hki_shorten_time_slice(void);
+HKI_EXPORT void hki_shorten_time_slice(void);
 
 #endif

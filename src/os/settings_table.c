@@ -233,7 +233,8 @@ static const hki_setting table[] = {
      .help = "Where the native PyTorch backend is cached. Unset: hocket.extension in "
              "site-packages, hocket/torch in the user's cache, then a folder in TMPDIR."},
     {"HOCKET_LIBRARY", TEXT("a file name"),
-     .help = "The library that the Python package loads instead of its own."},
+     .help = "The library that the Python package loads instead of its own. It must be built from "
+             "the same sources."},
     {"HOCKET_PYTHON", TEXT("a program"),
      .help = "The interpreter with which `hocket run` starts a Python file. Unset: the one for "
              "which pip has installed the command, or else python3."},

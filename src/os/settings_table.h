@@ -32,7 +32,7 @@ typedef struct hki_setting {
 
 /* Return NULL if there is no such row. */
 const hki_setting *hki_setting_at(size_t i);
-const hki_setting *hki_setting_find(const char *name);
+HKI_EXPORT const hki_setting *hki_setting_find(const char *name);
 /* Describes the accepted values: "a number from 2 to 64". */
 const char *hki_setting_values(const hki_setting *);
 

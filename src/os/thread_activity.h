@@ -3,7 +3,9 @@
 #ifndef HKI_THREAD_ACTIVITY_H
 #define HKI_THREAD_ACTIVITY_H
 
+#include "base/export.h"
+
 /* Returns a static text such as "sleeping", or "" if /proc does not tell. */
-const char *hki_thread_activity(int thread_id);
+HKI_EXPORT const char *hki_thread_activity(int thread_id);
 
 #endif

@@ -174,7 +174,7 @@ static inline const hki_layout *hki_call_model(const hki_call *c)
 const char *hki_call_codec_objection(const hki_call *, const hki_codec *);
 
 const char *hki_op_name(hki_op op); /* "all_reduce" */
-bool hki_op_parse(const char *name, hki_op *op);
+HKI_EXPORT bool hki_op_parse(const char *name, hki_op *op);
 static inline bool hki_op_reduces(hki_op op) { return hki_ops[op].reduces; }
 static inline bool hki_op_scans(hki_op op) { return hki_ops[op].reduces >= HKI_INCLUSIVE; }
 static inline bool hki_op_rooted(hki_op op)

@@ -36,11 +36,11 @@ struct hk_event {
     void *arg;
 };
 
-hk_event *hki_event_new(void);        /* with one user; NULL without memory */
-hk_event *hki_event_hold(hk_event *); /* one user more; returns it */
-void hki_event_drop(hk_event *);      /* the last user frees it */
+HKI_EXPORT hk_event *hki_event_new(void);        /* with one user; NULL without memory */
+HKI_EXPORT hk_event *hki_event_hold(hk_event *); /* one user more; returns it */
+HKI_EXPORT void hki_event_drop(hk_event *);      /* the last user frees it */
 /* Only the first record counts. Others may drop the event as soon as it is recorded: hold it. */
-void hki_event_record(hk_event *, hk_status);
+HKI_EXPORT void hki_event_record(hk_event *, hk_status);
 /* Clears the event. Returns false, and leaves it unchanged, if tasks wait for it. */
 bool hki_event_reset(hk_event *);
 /* Returns the recorded status, or HK_WAIT_EXPIRED. No engine's lock may be held. */

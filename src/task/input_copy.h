@@ -27,7 +27,7 @@ hk_status hki_input_copy_release(hki_tasks *, const void *memory, size_t bytes);
 /* Copies the input of a new send or early reader if a task writes it. False after a fault. */
 bool hki_input_copy_if_written(hk_request *);
 /* Gives an unfinished send a copy of its input. False without memory, or while in transfer. */
-bool hki_input_copy_detach(hk_request *);
+HKI_EXPORT bool hki_input_copy_detach(hk_request *);
 /* The general case of hki_input_copy_prepare. */
 bool hki_input_copy_resolve(hk_request *, size_t written_bytes);
 

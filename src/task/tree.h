@@ -16,8 +16,8 @@ typedef struct hki_tree_node {
 } hki_tree_node;
 
 /* The general cases of the next two functions. Most trees hold at most one node. */
-void hki_tree_link(hki_tree_node **root, hki_tree_node *node);
-void hki_tree_unlink(hki_tree_node **root, const hki_tree_node *node);
+HKI_EXPORT void hki_tree_link(hki_tree_node **root, hki_tree_node *node);
+HKI_EXPORT void hki_tree_unlink(hki_tree_node **root, const hki_tree_node *node);
 
 /* `length` is that of the interval, or 0 if the tree is not searched for overlaps. */
 static inline void hki_tree_insert(hki_tree_node **root, hki_tree_node *node, uint64_t key,

@@ -15,7 +15,7 @@
 typedef struct hki_watched_call {
     hki_signature signature;
     uint64_t fingerprint; /* chained */
-    const struct hk_python_site *site;
+    const struct hk_call_site *site;
 } hki_watched_call;
 
 typedef struct hki_watch {

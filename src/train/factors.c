@@ -1,10 +1,9 @@
 /* SPDX-License-Identifier: Apache-2.0
  * The functions of unstable/factors.h. Each sum has a fixed order, so vectorization changes no bit.
  */
-#include "base/base.h"
-#include "kern/elem.h"
+#include "train/factors.h"
 
-#include <hocket/unstable/factors.h>
+#include "kern/elem.h"
 
 enum {
     LANES = 16, /* partial sums of a dot product */
@@ -49,7 +48,7 @@ static int32_t larger_exponent(int32_t exponent, float v)
 }
 
 /* Modified Gram-Schmidt. */
-void hk_tool_factor_orthonormalize(float *factor, size_t rank, size_t length)
+void hki_factor_orthonormalize(float *factor, size_t rank, size_t length)
 {
     for (float *v = factor; v < factor + rank * length; v += length) {
         int32_t exponent = (int32_t)bits32(finest_step);
@@ -69,7 +68,7 @@ void hk_tool_factor_orthonormalize(float *factor, size_t rank, size_t length)
 
 /* The elements at one index become at most 2^bits times a common step, which is a power of two. So
  * each partial sum of a dot product is at most 2^24 times the product of two steps. */
-void hk_tool_factor_round(float *factor, size_t rank, size_t length)
+void hki_factor_round(float *factor, size_t rank, size_t length)
 {
     uint32_t bits = F32_BITS / 2;
     while (rank << 2 * bits > 1U << F32_BITS)

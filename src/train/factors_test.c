@@ -4,7 +4,7 @@
 #include "base/base.h"
 #include "test.h"
 
-#include <hocket/unstable/factors.h>
+#include "train/factors.h"
 #include <stdlib.h>
 
 static void every_build_gives_the_same_bits(void **state)
@@ -19,9 +19,9 @@ static void every_build_gives_the_same_bits(void **state)
         assert_non_null(factor);
         for (size_t i = 0; i < rank * length; i++)
             factor[i] = (float)(hki_hash_bytes(s, &i, sizeof i) % 20001) - 10000;
-        hk_tool_factor_orthonormalize(factor, rank, length);
+        hki_factor_orthonormalize(factor, rank, length);
         hash = hki_hash_bytes(hash, factor, bytes);
-        hk_tool_factor_round(factor, rank, length);
+        hki_factor_round(factor, rank, length);
         hash = hki_hash_bytes(hash, factor, bytes);
         free(factor);
     }

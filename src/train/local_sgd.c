@@ -16,9 +16,9 @@
 #include "device/device.h"
 #include "diag/log.h"
 #include "kern/elem.h"
+#include "train/replacement.h"
 #include "train/train.h"
 
-#include <hocket/unstable/replacement.h>
 #include <inttypes.h>
 #include <math.h>
 
@@ -38,7 +38,7 @@ typedef struct hki_outer {
 typedef struct hki_told {
     uint64_t steps, since, ended;
     uint64_t start_hash, values_hash, loaded_hash; /* of samples */
-    hk_tool_evidence evidence;
+    hki_replacement_evidence evidence;
 } hki_told;
 
 struct hk_local_sgd {
@@ -52,8 +52,8 @@ struct hk_local_sgd {
     size_t kept_bytes;         /* of each */
     hki_told *by_rank;
     uint64_t steps, since; /* until the last meeting, the same on all ranks; after it, here */
-    hk_tool_replacement replacement;
-    hk_tool_evidence *evidence; /* by rank */
+    hki_replacement replacement;
+    hki_replacement_evidence *evidence; /* by rank */
     /* Samples, in one piece of memory: of `start`, after the last step, and the newest. */
     double *begin, *last, *now;
     size_t sampled;       /* elements of each */
@@ -166,7 +166,7 @@ static const double *sample(const hk_local_sgd *l, bool of_start, double *s)
 {
     double *to = s;
     for (const hki_outer *p = l->params; p < l->params + l->n; p++)
-        for (uint64_t k = 0; p->count && k < HK_SAMPLE_PER_PARAM; k++) {
+        for (uint64_t k = 0; p->count && k < HKI_SAMPLE_PER_PARAM; k++) {
             const size_t at = k * 2654435761u % p->count; /* spreads over rows and columns */
             if (of_start)
                 get_begin(to++, l, p, at, 1);
@@ -200,7 +200,7 @@ static void start_interval(hk_local_sgd *l)
 static void start_detection(hk_local_sgd *l, unsigned marks)
 {
     start_interval(l);
-    hk_tool_replacement_init(&l->replacement, l->steps || l->since, marks, l->begin, l->last,
+    hki_replacement_init(&l->replacement, l->steps || l->since, marks, l->begin, l->last,
                              l->sampled);
     if (hash_of(l, l->last) != hash_of(l, l->begin) && !(marks & 1))
         l->loaded_hash = hash_of_values(l);
@@ -231,10 +231,10 @@ static bool is_unrelated(const hk_local_sgd *l)
 }
 
 /* Records in `r` what has changed since the last step. */
-static void observe_outside_of_step(const hk_local_sgd *l, hk_tool_replacement *r)
+static void observe_outside_of_step(const hk_local_sgd *l, hki_replacement *r)
 {
     if (memcmp(l->last, sample(l, false, l->now), l->sampled * sizeof *l->last) != 0)
-        hk_tool_replacement_step(r, false, l->last, NULL, l->now, l->sampled);
+        hki_replacement_step(r, false, l->last, NULL, l->now, l->sampled);
 }
 
 /* A kernel may still be updating the parameters. */
@@ -329,7 +329,7 @@ static hk_status check_loads(hk_local_sgd *l)
                                "hk_local_sgd_reset on all ranks");
     /* Before the end, all may have loaded the weights of one rank, which sees no change. */
     if ((equal && l->active && l->all_ended) ||
-        !hk_tool_replacement_find_partial_load(l->evidence, ranks, &loaded, &kept))
+        !hki_replacement_find_partial_load(l->evidence, ranks, &loaded, &kept))
         return HK_OK;
     return hki_train_error(l->buckets, HK_INVALID,
                            "hk_local_sgd: the weights were replaced on rank %d but not on rank %d: "
@@ -397,7 +397,7 @@ static hk_status meet(hk_local_sgd *l, bool ended)
         (l->restart ? restart : move)(l, &l->params[i], hk_buckets_gradient(l->buckets, i));
     l->steps += l->most;
     l->since = 0;
-    hk_tool_replacement_next_interval(&l->replacement);
+    hki_replacement_next_interval(&l->replacement);
     start_interval(l);
     return HK_OK;
 }
@@ -410,7 +410,7 @@ HK_API hk_status hk_local_sgd_step(hk_local_sgd *l, int *met)
     hk_status status = follow_stream(l, "hk_local_sgd_step");
     if (status) return status;
     if (l->since < every) { /* else a meeting has failed, and is still due */
-        hk_tool_replacement_step(&l->replacement, true, l->last, NULL, sample(l, false, l->now),
+        hki_replacement_step(&l->replacement, true, l->last, NULL, sample(l, false, l->now),
                                  l->sampled);
         advance(l);
         l->since++;
@@ -491,11 +491,11 @@ static hk_status fill_in(hk_local_sgd *l, const hk_param *params, void *const *v
     l->differences = hki_alloc(n * sizeof *l->differences);
     l->by_rank = hki_alloc((size_t)hk_comm_ranks(l->comm) * sizeof *l->by_rank);
     l->evidence = hki_alloc((size_t)hk_comm_ranks(l->comm) * sizeof *l->evidence);
-    l->begin = hki_alloc(3 * n * HK_SAMPLE_PER_PARAM * sizeof *l->begin);
+    l->begin = hki_alloc(3 * n * HKI_SAMPLE_PER_PARAM * sizeof *l->begin);
     if (!l->params || !l->differences || !l->by_rank || !l->evidence || !l->begin)
         return HK_NO_MEMORY;
-    l->last = l->begin + n * HK_SAMPLE_PER_PARAM;
-    l->now = l->last + n * HK_SAMPLE_PER_PARAM;
+    l->last = l->begin + n * HKI_SAMPLE_PER_PARAM;
+    l->now = l->last + n * HKI_SAMPLE_PER_PARAM;
     l->gpu.gpu = HKI_HOST;
     hki_device device = {0};
     for (size_t i = 0; i < n; i++) {
@@ -503,7 +503,7 @@ static hk_status fill_in(hk_local_sgd *l, const hk_param *params, void *const *v
         l->params[i] = (hki_outer){values[i], params[i].count, params[i].dtype, kept,
                                    l->kept_bytes};
         l->differences[i] = (hk_param){params[i].count, kept, params[i].name};
-        l->sampled += params[i].count ? HK_SAMPLE_PER_PARAM : 0;
+        l->sampled += params[i].count ? HKI_SAMPLE_PER_PARAM : 0;
         if (params[i].count && l->gpu.gpu == HKI_HOST)
             l->gpu = hki_device_locate(&device, values[i]);
         l->kept_bytes += hki_round_up(params[i].count * hk_dtype_size(kept), HKI_LINE);
@@ -687,7 +687,7 @@ HK_API hk_status hk_local_sgd_save(const hk_local_sgd *l, void *state, size_t by
     hk_status status = check_state(l, state, bytes, "hk_local_sgd_save");
     if (!status) status = hki_train_host_only(l->buckets, "hk_local_sgd_save", "state", state);
     if (status) return status;
-    hk_tool_replacement r = l->replacement;
+    hki_replacement r = l->replacement;
     if (l->since) observe_outside_of_step(l, &r);
     const uint64_t marks = l->since && !l->detection_off
                                ? (r.seen.replaced > 0) + 2u * (r.seen.load > 0)

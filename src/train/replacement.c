@@ -26,9 +26,8 @@
  *
  * Changes are measured on 16 elements of each parameter, and in Python on at most 32 parameters.
  * A saved state keeps all evidence but that of the first step. */
-#include "base/base.h"
+#include "train/replacement.h"
 
-#include <hocket/unstable/replacement.h>
 #include <math.h>
 
 enum {
@@ -44,27 +43,25 @@ static const double decay = 0.9;      /* of the usual length, per synchronizatio
 static const double near_zero = 0.03; /* of the mean magnitude of the sample */
 static const double rounding = 1e-6;  /* of the sample's length */
 
-_Static_assert(sizeof(hk_tool_replacement) <= 256, "python/hocket/_replacement.py allocates it");
-
 static double larger(double a, double b) { return a > b ? a : b; }
 static double smaller(double a, double b) { return a < b ? a : b; }
 
-static bool has_outlier(const hk_tool_lengths *l)
+static bool has_outlier(const hki_replacement_lengths *l)
 {
     const double reference = larger(l->usual, l->previous);
     return isinf(l->longest) || (reference >= 0 && l->longest > RATIO * reference);
 }
 
-static double recent(const hk_tool_lengths *l) { return larger(l->longest, l->usual); }
+static double recent(const hki_replacement_lengths *l) { return larger(l->longest, l->usual); }
 
-static void add(hk_tool_lengths *l, double length)
+static void add(hki_replacement_lengths *l, double length)
 {
     const double shorter = smaller(length, l->longest);
     if (isfinite(shorter)) l->usual = larger(l->usual, shorter);
     l->longest = larger(l->longest, length);
 }
 
-static void next_interval(hk_tool_lengths *l)
+static void next_interval(hki_replacement_lengths *l)
 {
     const bool excluded = isinf(l->longest) || (has_outlier(l) && l->outliers < MAX_OUTLIERS);
     l->outliers += excluded;
@@ -100,10 +97,10 @@ static bool is_large(const double *old, const double *now, size_t n)
 static bool changes_whole_parameter(const double *old, const double *now, size_t n)
 {
     size_t changed = 0;
-    for (size_t i = 0; i < n && changed < HK_SAMPLE_PER_PARAM; i++)
-        changed = (i % HK_SAMPLE_PER_PARAM ? changed : 0) +
+    for (size_t i = 0; i < n && changed < HKI_SAMPLE_PER_PARAM; i++)
+        changed = (i % HKI_SAMPLE_PER_PARAM ? changed : 0) +
                   (fabs(now[i]) > 0 && !(fabs(old[i] - now[i]) <= 0));
-    return changed == HK_SAMPLE_PER_PARAM;
+    return changed == HKI_SAMPLE_PER_PARAM;
 }
 
 static bool only_decays(const double *old, const double *now, size_t n)
@@ -133,7 +130,7 @@ static double norm(const double *x, size_t n)
     return sqrt(sum);
 }
 
-static void conclude(hk_tool_replacement *r)
+static void conclude(hki_replacement *r)
 {
     const double longest = larger(r->seen.first, r->seen.later), spread = longest / r->shortest;
     const bool has_gradients = r->count >= MIN_STEPS && r->shortest > 0 && isfinite(longest);
@@ -143,22 +140,22 @@ static void conclude(hk_tool_replacement *r)
                         r->between.longest > LOAD_RATIO * recent(&r->steps));
 }
 
-HK_API void hk_tool_replacement_init(hk_tool_replacement *r, bool resumed, unsigned marks,
-                                     const double *start, const double *now, size_t n)
+void hki_replacement_init(hki_replacement *r, bool resumed, unsigned marks, const double *start,
+                          const double *now, size_t n)
 {
     const double moved = distance(start, now, n);
-    *r = (hk_tool_replacement){.seen = {.load = marks & 2 ? moved : 0, .change = marks ? moved : 0},
-                               .steps = {UNKNOWN, UNKNOWN, UNKNOWN, 0},
-                               .between = {UNKNOWN, UNKNOWN, resumed ? UNKNOWN : 0, 0},
-                               .shortest = HUGE_VAL,
-                               .path = resumed ? moved : 0, /* steps are not saved */
-                               .resumed = resumed,
-                               .is_certain = marks & 1};
+    *r = (hki_replacement){.seen = {.load = marks & 2 ? moved : 0, .change = marks ? moved : 0},
+                           .steps = {UNKNOWN, UNKNOWN, UNKNOWN, 0},
+                           .between = {UNKNOWN, UNKNOWN, resumed ? UNKNOWN : 0, 0},
+                           .shortest = HUGE_VAL,
+                           .path = resumed ? moved : 0, /* steps are not saved */
+                           .resumed = resumed,
+                           .is_certain = marks & 1};
     conclude(r);
 }
 
 /* Records a change that is no part of a step. */
-static void record_outside(hk_tool_replacement *r, const double *old, const double *now, size_t n,
+static void record_outside(hki_replacement *r, const double *old, const double *now, size_t n,
                            double next_step)
 {
     const double change = distance(old, now, n);
@@ -170,7 +167,7 @@ static void record_outside(hk_tool_replacement *r, const double *old, const doub
 }
 
 /* Records the change from the end of the last step to the backward pass of the next. */
-static void record_between(hk_tool_replacement *r, const double *old, const double *now, size_t n,
+static void record_between(hki_replacement *r, const double *old, const double *now, size_t n,
                            double next_step)
 {
     const double change = distance(old, now, n);
@@ -180,10 +177,10 @@ static void record_between(hk_tool_replacement *r, const double *old, const doub
     r->is_certain |= change > 2 * next_step && is_large(old, now, n);
 }
 
-HK_API void hk_tool_replacement_step(hk_tool_replacement *r, bool announced, const double *old,
-                                     const double *backward, const double *now, size_t n)
+void hki_replacement_step(hki_replacement *r, bool announced, const double *old,
+                          const double *backward, const double *now, size_t n)
 {
-    hk_tool_evidence *seen = &r->seen;
+    hki_replacement_evidence *seen = &r->seen;
     if (!announced && !backward) record_outside(r, old, now, n, 0);
     const double *before = backward ? backward : old, others = recent(&r->steps);
     double step = distance(before, now, n);
@@ -212,7 +209,7 @@ HK_API void hk_tool_replacement_step(hk_tool_replacement *r, bool announced, con
     conclude(r);
 }
 
-HK_API void hk_tool_replacement_next_interval(hk_tool_replacement *r)
+void hki_replacement_next_interval(hki_replacement *r)
 {
     next_interval(&r->steps);
     next_interval(&r->between);
@@ -222,18 +219,18 @@ HK_API void hk_tool_replacement_next_interval(hk_tool_replacement *r)
     conclude(r);
 }
 
-HK_API bool hk_tool_replacement_find_partial_load(const hk_tool_evidence *all, int ranks,
-                                                  int *loaded, int *kept)
+bool hki_replacement_find_partial_load(const hki_replacement_evidence *all, int ranks, int *loaded,
+                                       int *kept)
 {
     double later = 0;
     for (int r = 0; r < ranks; r++)
         later = larger(later, all[r].later);
     for (*loaded = 0; *loaded < ranks; ++*loaded) {
-        const hk_tool_evidence *own = &all[*loaded];
+        const hki_replacement_evidence *own = &all[*loaded];
         const double load = larger(own->load, own->unrelated > 0 ? own->change : 0);
         const double first = own->first > later * FIRST_RATIO ? own->first : 0;
         for (*kept = 0; (load > 0 || first > 0) && *kept < ranks; ++*kept) {
-            const hk_tool_evidence *other = &all[*kept];
+            const hki_replacement_evidence *other = &all[*kept];
             /* A rank with fewer steps may have missed what all ranks do. */
             if (other == own || other->steps < own->steps) continue;
             const bool is_still = other->replaced <= 0 && LOAD_RATIO * other->change < load;

@@ -3,7 +3,7 @@
 #include "watch/watch.h"
 
 #include "diag/call_sites.h"
-#include "inspect/tool_call_site.h"
+#include "api/call_site.h"
 #include "task/task_queue.h"
 
 static _Thread_local struct {
@@ -31,7 +31,7 @@ static void number_collective(hki_tasks *tasks, hk_request *t)
 }
 
 static hk_request *submit(hki_tasks *tasks, const hk_flight_signature *call,
-                          const hk_python_site *site)
+                          const hk_call_site *site)
 {
     const bool is_collective = hki_op_is_collective(call->op);
     const bool on_stream = call->codec & HK_FLIGHT_ON_GPU;
@@ -64,7 +64,7 @@ static hk_request *submit(hki_tasks *tasks, const hk_flight_signature *call,
 }
 
 HK_API hk_watch_call hk_tool_watch_call(hk_comm *comm, hk_flight_signature signature,
-                                        const hk_python_site *site, const char *data)
+                                        const hk_call_site *site, const char *data)
 {
     hki_tasks *tasks = &comm->tasks;
     hk_watch_call call = {0};
@@ -93,13 +93,13 @@ void hki_watch_finish(hk_request *t, hk_status status)
     hki_task_finish(t, status);
 }
 
-void hki_watch_keep_site(hk_comm *comm, uint64_t number, const hk_python_site *site)
+void hki_watch_keep_site(hk_comm *comm, uint64_t number, const hk_call_site *site)
 {
     const hk_flight_site *found = hki_site_of_number(
         &comm->engine->recorder.record->context, (uint32_t)(comm->routes.shape.uid >> 32), number);
     if (!*site->line || (found && *found->line)) return;
     hki_record_site_from(comm, number, site, "");
-    hki_record_site_from(comm, number + 1, &(hk_python_site){0}, "");
+    hki_record_site_from(comm, number + 1, &(hk_call_site){0}, "");
 }
 
 /* A program may catch an error in its arguments, which may differ between ranks. */

@@ -7,10 +7,9 @@
 
 #include "comm/lifecycle.h"
 #include "diag/call_sites.h"
-#include "inspect/peer_records.h"
+#include "comm/records/peer_records.h"
 
 #include <hocket/unstable/call_site.h>
-#include <hocket/unstable/flight.h>
 
 #include <unistd.h>
 
@@ -130,7 +129,7 @@ static _Noreturn void end_process(hk_comm *comm, const char *lines)
                  hki_routes_job_rank(&comm->routes, hki_failure_reporter(report)),
                  hki_routes_job_rank(&comm->routes, report->culprit));
     hki_fail(reason + strlen("ended with "));
-    hk_tool_flight_exit(1);
+    hki_flight_files_exit(1);
     _exit(1);
 }
 

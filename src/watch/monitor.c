@@ -140,7 +140,7 @@ static void finish_all(hki_tasks *tasks)
     }
 }
 
-HK_API void hk_tool_watch_settle(int is_clean_exit)
+void hki_watch_settle(int is_clean_exit)
 {
     const uint64_t end_us = is_clean_exit ? hki_now_us() + SETTLE_US : 0;
     for (bool is_waiting = true; is_waiting;) {
@@ -190,7 +190,7 @@ static void close_watch(hki_watch *w, bool is_drained)
     if (is_drained) {
         hki_watch_explain(w);
     } else {
-        hk_tool_watch_settle(false);
+        hki_watch_settle(false);
         unlist(w);
     }
     hki_lock_take(&e->lock);
@@ -209,7 +209,7 @@ static void close_watch(hki_watch *w, bool is_drained)
 static void forget_in_child(void) { memset(&monitor, 0, sizeof monitor); }
 static void watch_forks(void) { pthread_atfork(NULL, NULL, forget_in_child); }
 
-HK_API void hk_tool_watch_mute(void) { hki_log_is_muted = true; }
+void hki_watch_mute(void) { hki_log_is_muted = true; }
 
 HK_API hk_status hk_tool_watch_start(hk_comm *comm)
 {

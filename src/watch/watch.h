@@ -4,15 +4,22 @@
 #define HKI_WATCH_H
 
 #include "comm/comm.h"
-#include "inspect/flight.h"
+#include "comm/records/flight.h"
 #include "task/watch.h"
 
 #include <hocket/unstable/watch.h>
 
+/* ---- monitor.c */
+/* Mutes the log of the calling thread, for a bootstrap whose failure does not end the job. */
+HKI_EXPORT void hki_watch_mute(void);
+/* Waits a moment for the cause of each call that has failed. Call it before the process ends. A
+ * clean exit also waits to compare the last calls, and takes those in flight for done. */
+HKI_EXPORT void hki_watch_settle(int is_clean_exit);
+
 /* ---- calls.c; the engine's lock is held */
 void hki_watch_finish(hk_request *, hk_status);
 /* Records the site of the record's call `number`, from 0, again if later ones have displaced it. */
-void hki_watch_keep_site(hk_comm *, uint64_t number, const hk_python_site *);
+void hki_watch_keep_site(hk_comm *, uint64_t number, const hk_call_site *);
 
 /* ---- mismatch.c; the lock is not held */
 /* Ends the process if the communicator has failed of a mismatch, or a rank has ended with one. */

@@ -5,8 +5,8 @@
 
 enum { CALLS = 5000, ODD_CALL = 700 };
 
-static const hk_python_site usual_site = {"all_reduce", "train.py:1 in main", .nframes = 0},
-                            odd_site = {"all_reduce", "train.py:2 in main", .nframes = 0};
+static const hk_call_site usual_site = {"all_reduce", "train.py:1 in main", .nframes = 0},
+                          odd_site = {"all_reduce", "train.py:2 in main", .nframes = 0};
 static enum { OTHER_TYPE, REFUSED, UNSEEN } odd_call;
 
 static hk_watch_call record(hk_comm *comm, hk_dtype dtype, uint8_t place)
@@ -50,7 +50,7 @@ static int watched_rank(int rank, int ranks, int out)
     pthread_join(thread, NULL);
     await_all_ranks(ranks);
     if (odd_call == OTHER_TYPE) pause();
-    hk_tool_watch_settle(true);
+    hki_watch_settle(true);
     await_all_ranks(ranks);
     TRY(NULL, hk_comm_destroy(comm));
     return FINE;

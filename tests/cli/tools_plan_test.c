@@ -3,8 +3,8 @@
  * Plans as tools see them, and `hocket plan` as a shell sees it: what it proves, what it finds in
  * plans broken by hand, exit codes. */
 #include "files.h"
-#include "inspect/holds.h"
-#include "inspect/plans.h"
+#include "plans/holds.h"
+#include "plans/plans.h"
 #include "test.h"
 
 static char error[HK_TOOL_TEXT];

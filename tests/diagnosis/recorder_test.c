@@ -1,15 +1,13 @@
 /* SPDX-License-Identifier: Apache-2.0
  * What the flight recorder keeps, and for how long. Each case has a folder of its own. */
 #include "files.h"
-#include "inspect/flight.h"
-#include "inspect/tool_monitor.h"
+#include "comm/records/flight.h"
+#include "monitor/evidence.h"
 #include "members.h"
 
 #include "diag/recorder.h"
 #include "os/os.h"
 #include "os/record_file.h"
-
-#include <hocket/unstable/flight.h>
 
 #include <fcntl.h>
 #include <signal.h>

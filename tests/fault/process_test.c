@@ -2,7 +2,7 @@
  *
  * Ranks as processes: what the others say of a rank that leaves, never comes or comes wrongly;
  * fork; exit without destroy. */
-#include "inspect/choice.h"
+#include "plans/choice.h"
 #include "collectives.h"
 #include "os/os.h"
 #include "processes.h"

@@ -5,7 +5,7 @@
  * BLESS=1 writes the files anew: the diff is the review. An algorithm without a file fails the
  * test, a file without its algorithm is not looked at. */
 #include "algo/plans_test.h"
-#include "inspect/text.h"
+#include "plans/text.h"
 #include "files.h"
 #include "test.h"
 

@@ -306,7 +306,7 @@ def test_switches(variable, before, after, expected):
         ),
         ("_private", "include_in_jit_key=True", "", "another thread went unnoticed"),
         ("_private", "_xla.register_xla_transform(", "_xla.renamed(", "no attribute 'renamed'"),
-        ("_ranks", "handler().hocket_xla_detach()", "os.kill(os.getpid(), 9)", "exit code -9"),
+        ("_ranks", "library().free.hki_xla_detach()", "os.kill(os.getpid(), 9)", "exit code -9"),
     ],
 )
 def test_self_test_leaves_a_faulty_plugin_off(file, old, new, reason, tmp_path):

@@ -66,8 +66,8 @@ def requests():
 
 def threads():
     comms = (ctypes.c_void_p * 2)()
-    assert library().free.hk_comm_create_local(comms, 2) == 0
-    library().free.hk_barrier(ctypes.c_void_p(comms[0]), None, None)
+    assert ctypes.CDLL(library().path).hk_comm_create_local(comms, 2) == 0
+    ctypes.CDLL(library().path).hk_barrier(ctypes.c_void_p(comms[0]), None, None)
 
 
 def dump():
@@ -77,7 +77,7 @@ def dump():
     if comm.rank == 0:
         comm.barrier()
     while comm.rank == 1:
-        library().free.hk_comm_dump(ctypes.c_void_p(comm._handle.at), 1)
+        ctypes.CDLL(library().path).hk_comm_dump(ctypes.c_void_p(comm._handle.at), 1)
         if os.path.exists("go"):
             os.remove("go")
             comm.barrier()

@@ -12,8 +12,8 @@ import pytest
 from ranks import run, say, wait_until
 
 import hocket
-from hocket._handle import Request
 from hocket._library import Options
+from hocket._request import Request
 from hocket._tables import CODES
 
 

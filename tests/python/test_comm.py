@@ -433,7 +433,7 @@ def test(body, ranks, tmp_path):
 
 
 def test_tables_are_the_librarys():
-    library = hocket._library.library().hold
+    library = ctypes.CDLL(hocket._library.library().path)
     type_name = library["hk_dtype_name"]
     type_size = library["hk_dtype_size"]
     reduction_name = library["hk_redop_name"]

@@ -35,7 +35,7 @@ def collectives(group):
         _fields_ = [("size", ctypes.c_size_t), ("operations", ctypes.c_uint64)]
 
     handle, stats = group._get_backend(CPU)._handle, Stats(ctypes.sizeof(Stats))
-    handle.lib.hold.hk_stats(ctypes.c_void_p(handle.at), ctypes.byref(stats))
+    handle.lib.hold.hk_stats(handle.at, stats)
     return stats.operations
 
 

@@ -30,7 +30,7 @@ def copies(call):
 
     def counts():
         used, fresh = ctypes.c_uint64(), ctypes.c_uint64()
-        library().hold.hk_tool_staging_counts(ctypes.byref(used), ctypes.byref(fresh))
+        library().hold.hki_pool_counts(used, fresh)
         return used.value, fresh.value
 
     before = counts()

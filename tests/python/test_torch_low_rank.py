@@ -466,7 +466,7 @@ def test_products_of_rounded_factors_are_exact(rank):
     ranging = torch.randn(rank, 300) ** 3 * torch.logspace(-30, 15, 300)
     for given in nearly_equal, ranging:
         factor = given.clone()
-        library().free.hk_tool_factor_round(factor.data_ptr(), *factor.shape)
+        library().free.hki_factor_round(factor.data_ptr(), *factor.shape)
         assert ((factor - given).abs() <= (given.abs().amax(0) / 128).clamp(2.0**-64)).all()
         assert factor.equal(factor.bfloat16().float())
         assert (factor.T @ factor).double().equal(factor.T.double() @ factor.double())
@@ -478,7 +478,7 @@ def test_orthonormalize(scale):
     given = torch.randn(9, 77) + 30 * torch.randn(77)
     given[3], given[5], given[8, 76] = 0, given[1] - 2 * given[2], torch.inf
     factor = scale * given
-    library().free.hk_tool_factor_orthonormalize(factor.data_ptr(), *factor.shape)
+    library().free.hki_factor_orthonormalize(factor.data_ptr(), *factor.shape)
     assert factor[8].isnan().any()
     factor, given = factor[:8], given[:8]
     assert (factor @ factor.T - torch.tensor([1, 1, 1, 0, 1, 0, 1, 1]).diag()).abs().max() < 1e-4

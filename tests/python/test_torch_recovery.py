@@ -290,7 +290,7 @@ def counting(rank, ranks, place, code):
 
     def count_and_batch(step):
         stats = (ctypes.c_uint64 * 64)(8 * 64)  # hk_stats_t: size, operations, ...
-        assert handle.lib.hold.hk_stats(ctypes.c_void_p(handle.at), stats) == 0
+        assert handle.lib.hold.hk_stats(handle.at, stats) == 0
         counts.append(stats[1])
         return global_batch(step)
 

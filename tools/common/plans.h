@@ -3,7 +3,7 @@
 #ifndef HOCKET_TOOL_PLANS_H
 #define HOCKET_TOOL_PLANS_H
 
-#include "inspect/plans.h"
+#include "plans/plans.h"
 #include "tool.h"
 
 #include <stdio.h>

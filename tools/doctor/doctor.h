@@ -10,7 +10,7 @@
 #include "common/tool.h"
 #include "os/network.h"
 
-#include <hocket/unstable/bootstrap.h>
+#include <hocket/unstable/routes.h>
 #include <hocket/unstable/flight_path.h>
 
 #include <sched.h>

@@ -6,7 +6,7 @@
  * site sends to other sites. */
 #include "doctor/trace_checks.h"
 
-#include "inspect/plans.h"
+#include "plans/plans.h"
 
 #include <math.h>
 #include <stdlib.h>

@@ -6,7 +6,7 @@
 #include "common/output.h"
 #include "common/rdma.h"
 #include "common/tool.h"
-#include "inspect/plans.h"
+#include "plans/plans.h"
 #include "kern/kern.h"
 #include "os/text_file.h"
 #include "secure/libcrypto.h"

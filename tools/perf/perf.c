@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: Apache-2.0
  * hocket perf: reads the command line, and starts or joins the ranks. */
 #include "bootstrap/launchers/launch.h"
-#include "inspect/plans.h"
+#include "plans/plans.h"
 #include "perf.h"
 #include "run/launch.h"
 

@@ -3,7 +3,7 @@
  * the root. */
 #include "perf.h"
 
-#include "inspect/choice.h"
+#include "plans/choice.h"
 
 #include <stdlib.h>
 #include <string.h>

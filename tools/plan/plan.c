@@ -3,7 +3,7 @@
 #include "plan_cost.h"
 
 #include "common/output.h"
-#include "inspect/holds.h"
+#include "plans/holds.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,7 +5,7 @@
 #define HOCKET_TOOL_SIM_H
 
 #include "common/plans.h"
-#include "inspect/simulate.h"
+#include "sim/simulate.h"
 
 typedef struct sim_row {
     const char *algorithm;

@@ -8,7 +8,7 @@
 #include "common/input.h"
 #include "common/rdma.h"
 
-#include <hocket/unstable/bootstrap.h>
+#include <hocket/unstable/routes.h>
 
 #include <errno.h>
 #include <stdio.h>

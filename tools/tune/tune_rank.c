@@ -3,7 +3,7 @@
 #include "tune.h"
 
 #include "common/output.h"
-#include "inspect/choice.h"
+#include "plans/choice.h"
 #include "perf/perf.h"
 
 #include <stdio.h>

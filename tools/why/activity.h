@@ -73,7 +73,7 @@ flight_deviation flight_rank_deviation(const flight_rank *);
 
 bool flight_is_destroy(const hk_flight_signature *);
 bool flight_same_call(const hk_flight_signature *, const hk_flight_signature *);
-/* Returns the name from hk_tool_name_group, or NULL. */
+/* Returns the name from hki_name_group, or NULL. */
 const char *flight_group_name(const flight_job *, uint32_t comm);
 const char *flight_creation_name(const hk_flight_signature *);
 /* Describes a call, and its communicator unless that is the job's. `caller` is the rank that has

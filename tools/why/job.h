@@ -5,7 +5,7 @@
 #define HOCKET_FLIGHT_JOB_H
 
 #include "common/tool.h"
-#include "inspect/flight.h"
+#include "comm/records/flight.h"
 #include "why/thresholds.h"
 
 typedef struct flight_rank {

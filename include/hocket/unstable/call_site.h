@@ -5,15 +5,20 @@
 #define HOCKET_UNSTABLE_CALL_SITE_H
 
 #include <hocket/hocket.h>
+#include <hocket/unstable/flight_history.h>
 
 #ifdef __cplusplus
 extern "C" {
 #endif
 
-/* Makes messages call `comm` by this name, and its rank i by ranks[i]. Call it before any
- * operation.
- */
-HK_API void hk_tool_name_group(hk_comm *comm, const char *name, const int *ranks);
+typedef struct hk_call_site {
+    char function[32], line[160]; /* "all_gather_object", "train.py:31 in main"; may be empty */
+    hk_flight_stack stack;        /* of the runtime's frames, it has only the innermost ones */
+    uint16_t nframes, seen, is_in_program, is_complete;
+} hk_call_site;
+
+/* Describes the next calls on a communicator, and their data, such as "f32[4, 8]". */
+HK_API void hk_tool_call_site(hk_comm *, const hk_call_site *, const char *data);
 /* Returns sentences to append to an HK_MISMATCH, with the lines of the calls. It may ask other
  * hosts, for up to a second. Valid until this thread calls it again. */
 HK_API const char *hk_tool_mismatch_lines(hk_comm *comm);
@@ -23,8 +28,6 @@ HK_API const char *hk_tool_mismatch_lines(hk_comm *comm);
  * and NULL forgets it. */
 HK_API void hk_tool_trace_phase(const char *name);
 HK_API void hk_tool_trace_counter(const char *name, uint64_t value);
-/* Has a Python rank's monitor thread call `set` with the GIL, when a live trace begins and ends. */
-HK_API void hk_tool_trace_phases_on_demand(void (*set)(int on));
 
 #ifdef __cplusplus
 }

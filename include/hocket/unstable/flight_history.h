@@ -75,7 +75,7 @@ typedef struct hk_flight_history {
     /* Releases before 0.8 leave these 0. */
     hk_flight_bootstrap bootstrap;
     char message[288]; /* of the last exception that was cut to fit hk_flight_header.exception */
-    uint64_t step;     /* from hk_tool_flight_step; 0: not known */
+    uint64_t step;     /* from flight_step; 0: not known */
 } hk_flight_history;
 
 #endif

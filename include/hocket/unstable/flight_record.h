@@ -234,7 +234,7 @@ typedef struct hk_flight_header {
     hk_flight_exit first_exit; /* releases before 0.6 leave it 0 */
 } hk_flight_header;
 
-/* From hk_tool_python_call_site. It holds for a communicator's calls until its next site. */
+/* From hk_tool_call_site. It holds for a communicator's calls until its next site. */
 typedef struct hk_flight_site {
     uint64_t first_call; /* hk_flight_counters.calls at that time */
     uint32_t comm;

@@ -39,8 +39,6 @@ typedef struct hk_tool_options {
  * until the last communicator ends. Any thread may call these. */
 HK_API void *hk_tool_staging_alloc(size_t bytes);
 HK_API void hk_tool_staging_free(void *);
-/* Returns how many large buffers this process has used, and how many of them were new memory. */
-HK_API void hk_tool_staging_counts(uint64_t *used, uint64_t *fresh);
 
 #ifdef __cplusplus
 }

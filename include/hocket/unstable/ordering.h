@@ -14,8 +14,6 @@ extern "C" {
  * HK_NO_MEMORY. */
 HK_API hk_status hk_tool_release_memory(hk_comm *, const void *memory, size_t bytes,
                                         uint64_t timeout_us);
-/* Copies with non-temporal stores, for a destination that is not read soon. */
-HK_API void hk_tool_copy_streaming(void *to, const void *from, size_t bytes);
 /* Tells timeouts and `hocket why` that a later call on the same memory waits for this request,
  * which may be NULL. */
 HK_API void hk_tool_request_holds_back(hk_request *);

@@ -6,8 +6,7 @@
 #ifndef HOCKET_UNSTABLE_WATCH_H
 #define HOCKET_UNSTABLE_WATCH_H
 
-#include <hocket/unstable/flight_record.h>
-#include <hocket/unstable/python.h>
+#include <hocket/unstable/call_site.h>
 
 #ifdef __cplusplus
 extern "C" {
@@ -32,8 +31,6 @@ typedef enum hk_watch_event {
     HK_WATCH_UNSEEN /* without a call: later ones may be missed, as those of a graph are */
 } hk_watch_event;
 
-/* Mutes the log of the calling thread, for a bootstrap whose failure does not end the job. */
-HK_API void hk_tool_watch_mute(void);
 /* Starts to watch. No collective may precede it, and no operation follow. A mismatch ends the
  * process with exit code 1, on all ranks of the job. */
 HK_API hk_status hk_tool_watch_start(hk_comm *);
@@ -42,12 +39,9 @@ HK_API uint8_t hk_tool_watch_op(const char *name);
 /* Records a call. The site must outlive the communicator. With HK_FLIGHT_ON_GPU it is ordered on a
  * stream. Then it begins as HK_WATCH_BLOCKED, is not timed, and a collective that is done implies
  * the earlier ones. */
-HK_API hk_watch_call hk_tool_watch_call(hk_comm *, hk_flight_signature, const hk_python_site *,
+HK_API hk_watch_call hk_tool_watch_call(hk_comm *, hk_flight_signature, const hk_call_site *,
                                         const char *data);
 HK_API void hk_tool_watch_event(hk_comm *, hk_watch_call, hk_watch_event);
-/* Waits a moment for the cause of each call that has failed. Call it before the process ends. A
- * clean exit also waits to compare the last calls, and takes those in flight for done. */
-HK_API void hk_tool_watch_settle(int is_clean_exit);
 
 #ifdef __cplusplus
 }

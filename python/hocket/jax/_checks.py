@@ -14,7 +14,8 @@ import numpy as np
 from jax import lax
 from jax.sharding import Mesh, NamedSharding, PartitionSpec
 
-from . import _calls, _plugin, _ranks
+from .._library import library
+from . import _calls, _plugin
 
 _ROWS = np.arange(16, dtype=np.float32).reshape(4, 4) ** 2
 _RING = [(i, (i + 1) % 4) for i in range(4)]
@@ -72,5 +73,7 @@ def main() -> None:
             sys.exit(1)  # the warning has said why
         _require(_plugin.module_counts["hocket"] == 2, "the compiler pass did not run")
         thread.submit(run).result()
-        _require(_ranks.has_threads(), "an execution from another thread went unnoticed")
+        _require(
+            library().hold.xla_has_threads(), "an execution from another thread went unnoticed"
+        )
     print("passed")

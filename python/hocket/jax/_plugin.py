@@ -29,6 +29,7 @@ import jax
 import hocket
 
 from .. import _errors, _values
+from .._library import library
 from . import _private
 
 _log = logging.getLogger("hocket.jax")
@@ -85,21 +86,21 @@ def _check_thread_pool() -> None:
 
 @functools.cache
 def _register() -> None:
-    from . import _calls, _ranks
+    from . import _calls
 
+    hold = library().hold
     for target in _calls.TARGET, _calls.OLD_TARGET:
-        jax.ffi.register_ffi_target(target, jax.ffi.pycapsule(_ranks.handler().hocket_xla_call))
+        jax.ffi.register_ffi_target(target, library().binding.xla_handler())
     _private.register_transformation(_transform)
     _private.extend_cache_key(_cache_suffix)
-    has_threads = _ranks.has_threads()
-    has_threads.value = threading.current_thread() is not threading.main_thread()
+    hold.xla_set_has_threads(threading.current_thread() is not threading.main_thread())
 
     def in_another_thread(executable: Any) -> None:
         keys = _calls.keys_in(executable.get_hlo_text())
-        if any(map(_ranks.handler().hocket_xla_add_worker_key, keys)):
+        if any(map(library().free.hki_xla_add_worker_key, keys)):
             raise MemoryError
-        if keys and not has_threads:
-            has_threads.value = True
+        if keys and not hold.xla_has_threads():
+            hold.xla_set_has_threads(True)
             _check_thread_pool()
 
     _private.watch_threads(in_another_thread)

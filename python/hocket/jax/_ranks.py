@@ -9,7 +9,6 @@ import functools
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 from .. import _bootstrap, _errors, _exit, _handle, _identity, _uncaught, _values
@@ -22,18 +21,9 @@ _ID_KEY = "hocket/id"
 
 
 @functools.cache
-def handler() -> ctypes.CDLL:
-    core = library().path
-    ctypes.CDLL(core, ctypes.RTLD_GLOBAL)  # the handler's symbols resolve to this copy
-    loaded = ctypes.CDLL(str(Path(core).with_name("libhocket_xla.so")))
-    loaded.hocket_xla_attach.argtypes = ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p
-    _handle.exit_hooks.append(loaded.hocket_xla_detach)
-    atexit.register(library().hold.hk_tool_flight_exiting)
-    return loaded
-
-
-def has_threads() -> ctypes.c_bool:
-    return ctypes.c_bool.in_dll(handler(), "hocket_xla_has_threads")
+def _detach_at_exit() -> None:
+    _handle.exit_hooks.append(library().free.hki_xla_detach)
+    atexit.register(library().hold.hki_flight_files_defer)
 
 
 def _config() -> Config:
@@ -47,7 +37,7 @@ def _create(ranks: list[int], total: int) -> Any:
     comms, config = (ctypes.c_void_p * len(ranks))(), _config()
     store, process, processes = _private.coordinator()
     if processes == 1:
-        check(library().free.hk_comm_create_local_config(comms, total, ctypes.byref(config)))
+        check(library().free.hk_comm_create_local_config(comms, total, config))
         return comms
     # Under `hocket run --nodes`, another job's node may have reached the coordinator.
     own = _identity.read(process, processes) if "HOCKET_COMMAND" in os.environ else _identity.NONE
@@ -73,13 +63,14 @@ def _create(ranks: list[int], total: int) -> Any:
 
 def attach(client: Any) -> None:
     """Replaces the ranks of an earlier client, if any. All processes call it."""
-    handler().hocket_xla_detach()
+    _detach_at_exit()
+    library().free.hki_xla_detach()
     local = [device.id for device in client.local_devices()]
     process_of = dict(sorted((device.id, device.process_index) for device in client.devices()))
     table = _permanent_array(tuple(value for entry in process_of.items() for value in entry))
     comms = _create([list(process_of).index(device) for device in local], len(process_of))
     for device, comm in zip(local, comms):
-        handler().hocket_xla_attach(device, comm, table)
+        library().free.hki_xla_attach(device, comm, table)
 
 
 @functools.cache

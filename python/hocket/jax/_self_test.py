@@ -21,8 +21,7 @@ _PASSED, _FAILED = "passed", "failed: "
 
 
 def _cache_file() -> Path:
-    core = Path(library().path)
-    files = [core, core.with_name("libhocket_xla.so"), *_private.files()]
+    files = [Path(library().path), Path(str(library().binding.__file__)), *_private.files()]
     files += sorted(Path(__file__).parent.glob("*.py"))
     stamps = [(str(file), file.stat().st_size, file.stat().st_mtime_ns) for file in files]
     key = hashlib.sha256(repr((_private.VERSIONS, stamps)).encode()).hexdigest()[:32]

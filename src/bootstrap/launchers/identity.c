@@ -22,7 +22,7 @@
 /* A field from JOB_STEP to TORCHRUN is set only if that launcher started all ranks of the job. */
 enum { JOB_NAME, ALLOCATION, JOB_STEP, MPI_JOB, TORCHRUN, COMMAND, PORTABLE_COMMAND, FIELDS };
 enum { HASH_BYTES = 8, LABEL_BYTES = 48, FIELD_BYTES = HASH_BYTES + LABEL_BYTES };
-_Static_assert(HK_TOOL_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/internals/protocol.md");
+_Static_assert(HKI_IDENTITY_BYTES == FIELDS * FIELD_BYTES, "see docs/internals/protocol.md");
 
 /* Sets a field to "name=value". Returns false and does nothing if `value` is NULL. */
 static bool set_field(uint8_t *identity, size_t field, const char *name, const char *value)
@@ -123,9 +123,9 @@ static void read_command(uint8_t *identity)
     set_field(identity, PORTABLE_COMMAND, "command", portable);
 }
 
-void hki_identity_read(uint32_t rank, uint32_t ranks, uint8_t identity[HK_TOOL_IDENTITY_BYTES])
+void hki_identity_read(uint32_t rank, uint32_t ranks, uint8_t identity[HKI_IDENTITY_BYTES])
 {
-    memset(identity, 0, HK_TOOL_IDENTITY_BYTES);
+    memset(identity, 0, HKI_IDENTITY_BYTES);
     const bool is_whole_run = hki_launcher_env_number("HOCKET_RANKS", 0) == ranks;
     if (!hki_launcher_env_job_is_generated() || is_whole_run)
         set_variable(identity, JOB_NAME, "HOCKET_JOB");
@@ -182,16 +182,16 @@ static void describe(const uint8_t *identity, size_t field, char label[LABEL_BYT
         snprintf(label, LABEL_BYTES, "no job id");
 }
 
-bool hki_identity_conflict(const uint8_t own[HK_TOOL_IDENTITY_BYTES],
-                           const uint8_t peer[HK_TOOL_IDENTITY_BYTES],
-                           char conflict[HK_TOOL_CONFLICT_BYTES])
+bool hki_identity_conflict(const uint8_t own[HKI_IDENTITY_BYTES],
+                           const uint8_t peer[HKI_IDENTITY_BYTES],
+                           char conflict[HKI_CONFLICT_BYTES])
 {
     char here[LABEL_BYTES], there[LABEL_BYTES];
     const size_t field = conflicting_field(own, peer);
     if (field == FIELDS) return false;
     describe(own, field, here);
     describe(peer, field, there);
-    hki_append(&(hki_writer){conflict, HK_TOOL_CONFLICT_BYTES, 0},
+    hki_append(&(hki_writer){conflict, HKI_CONFLICT_BYTES, 0},
                "another job (%s; this is %s): %s, or share a HOCKET_JOB to be one job", there, here,
                field == COMMAND ? "script or arguments differ. Use another port"
                                 : "use another port");

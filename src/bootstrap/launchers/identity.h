@@ -28,12 +28,17 @@
 
 #include "base/base.h"
 
-#include <hocket/unstable/identity.h>
+#define HKI_IDENTITY_BYTES 392
+#define HKI_CONFLICT_BYTES 192
 
-/* Implement hk_tool_identity_read and hk_tool_identity_conflict. */
-void hki_identity_read(uint32_t rank, uint32_t ranks, uint8_t identity[HK_TOOL_IDENTITY_BYTES]);
-bool hki_identity_conflict(const uint8_t own[HK_TOOL_IDENTITY_BYTES],
-                           const uint8_t peer[HK_TOOL_IDENTITY_BYTES],
-                           char conflict[HK_TOOL_CONFLICT_BYTES]);
+/* Writes the identity of this process, which is `rank` of the job's `ranks`. The bytes are portable
+ * between hosts. */
+HKI_EXPORT void hki_identity_read(uint32_t rank, uint32_t ranks,
+                                  uint8_t identity[HKI_IDENTITY_BYTES]);
+/* Returns whether the two belong to different jobs, and writes both identities and the remedy to
+ * `conflict`. The result is symmetric. `peer` may hold any bytes. */
+HKI_EXPORT bool hki_identity_conflict(const uint8_t own[HKI_IDENTITY_BYTES],
+                                      const uint8_t peer[HKI_IDENTITY_BYTES],
+                                      char conflict[HKI_CONFLICT_BYTES]);
 
 #endif

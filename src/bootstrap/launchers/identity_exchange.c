@@ -8,7 +8,7 @@
  * An unknown kind of frame gets no answer. */
 static const hki_handshake_head identity_header = {.version = HKI_HANDSHAKE_VERSION,
                                                    .kind = HKI_JOIN,
-                                                   .bytes = HK_TOOL_IDENTITY_BYTES,
+                                                   .bytes = HKI_IDENTITY_BYTES,
                                                    .round = UINT32_MAX};
 
 int hki_identity_send(hki_stream *stream, const uint8_t *identity)
@@ -41,8 +41,8 @@ static int explain_other_protocol(const uint8_t bytes[HKI_HANDSHAKE_HEAD], const
 int hki_identity_check(hki_stream *stream, const hki_rendezvous_address *address, hki_idle idle,
                        uint64_t deadline_us, char text[HKI_RENDEZVOUS_TEXT])
 {
-    uint8_t header[HKI_HANDSHAKE_HEAD], peer[HK_TOOL_IDENTITY_BYTES];
-    char conflict[HK_TOOL_CONFLICT_BYTES];
+    uint8_t header[HKI_HANDSHAKE_HEAD], peer[HKI_IDENTITY_BYTES];
+    char conflict[HKI_CONFLICT_BYTES];
     int error = hki_stream_read_full(stream, header, sizeof header, idle, deadline_us);
     if (error) return error;
     if (!hki_identity_follows(header)) return explain_other_protocol(header, address->shown, text);

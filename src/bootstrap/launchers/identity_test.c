@@ -6,14 +6,14 @@
 /* Compares the first and the last rank. Returns the conflict, or "". */
 static const char *compare(uint32_t ranks, const char *common, const char *first, const char *last)
 {
-    static char conflict[HK_TOOL_CONFLICT_BYTES];
-    uint8_t a[HK_TOOL_IDENTITY_BYTES], b[HK_TOOL_IDENTITY_BYTES];
+    static char conflict[HKI_CONFLICT_BYTES];
+    uint8_t a[HKI_IDENTITY_BYTES], b[HKI_IDENTITY_BYTES];
     set_environment(common, first, "0");
-    hk_tool_identity_read(0, ranks, a);
+    hki_identity_read(0, ranks, a);
     set_environment(common, last, "1");
-    hk_tool_identity_read(ranks - 1, ranks, b);
-    const int differ = hk_tool_identity_conflict(b, a, conflict);
-    assert_int_equal(hk_tool_identity_conflict(a, b, conflict), differ);
+    hki_identity_read(ranks - 1, ranks, b);
+    const int differ = hki_identity_conflict(b, a, conflict);
+    assert_int_equal(hki_identity_conflict(a, b, conflict), differ);
     return differ ? conflict : "";
 }
 

@@ -32,7 +32,7 @@ typedef struct hki_launch {
     hki_launch_store store;
     hki_launch_step step;
     hki_rendezvous_address address;           /* with a store: the fallback, if it has a port */
-    uint8_t identity[HK_TOOL_IDENTITY_BYTES]; /* `address` points here */
+    uint8_t identity[HKI_IDENTITY_BYTES]; /* `address` points here */
 } hki_launch;
 
 /* Reads the environment; `from` is of static storage. false with text: what was looked for, and the

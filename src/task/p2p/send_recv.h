@@ -110,10 +110,10 @@ void hki_p2p_submit(struct hk_request *);
 void hki_p2p_unblock(struct hk_request *);
 /* Finishes an unfinished receive without a message, which a later one then gets. Returns false, and
  * changes nothing, if it is too late for that, or under HK_SCOPE_PEER. May record a fault. */
-bool hki_p2p_cancel(struct hk_request *);
+HKI_EXPORT bool hki_p2p_cancel(struct hk_request *);
 /* Makes the data of a finished receive, whose `root` is its sender, the next message again. Returns
  * false without memory. May finish a task, or record a fault. */
-bool hki_p2p_put_back(hki_tasks *, const hki_signature *receive, const void *data);
+HKI_EXPORT bool hki_p2p_put_back(hki_tasks *, const hki_signature *receive, const void *data);
 /* Drops all references to tasks, after all of them have failed. */
 void hki_p2p_forget_tasks(hki_tasks *);
 /* Makes progress on all unfinished sends and receives. This and the next two may finish and recycle

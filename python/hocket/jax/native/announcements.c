@@ -40,7 +40,7 @@ static int by_value(const void *a, const void *b)
     return ((intptr_t)a > (intptr_t)b) - ((intptr_t)a < (intptr_t)b);
 }
 
-hk_status hocket_xla_add_worker_key(int key)
+hk_status hki_xla_add_worker_key(int key)
 {
     pthread_mutex_lock(&keys_lock);
     const bool added = tsearch((void *)(intptr_t)key, &worker_keys, by_value);

@@ -12,7 +12,7 @@
 
 /* Python calls it with a module's checksum and each of its tags, before a worker thread starts it.
  */
-HK_API hk_status hocket_xla_add_worker_key(int key);
+hk_status hki_xla_add_worker_key(int key);
 
 /* Waits until all members have this call, and it is its turn. The group is locked, except while it
  * waits. With HK_MISMATCH it sets g->mismatch. */

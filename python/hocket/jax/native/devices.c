@@ -25,7 +25,7 @@ static void abort_device(const device *d)
         hk_comm_abort(g->comm);
 }
 
-void hocket_xla_attach(int device_id, hk_comm *world, const rank_entry *table)
+void hki_xla_attach(int device_id, hk_comm *world, const rank_entry *table)
 {
     *device_of(device_id) = (device){PTHREAD_RWLOCK_INITIALIZER, PTHREAD_MUTEX_INITIALIZER, world,
                                      table, NULL};
@@ -53,7 +53,7 @@ static void *detach(void *arg)
 }
 
 /* hk_comm_destroy waits briefly for the other ranks, so each gets a thread. */
-void hocket_xla_detach(void)
+void hki_xla_detach(void)
 {
     pthread_t threads[DEVICES_PER_PROCESS];
     int n = 0;

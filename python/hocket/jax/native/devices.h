@@ -42,9 +42,9 @@ typedef struct device {
 } device;
 
 /* Takes `world` over as the communicator of a device. `table` must outlive it. */
-HK_API void hocket_xla_attach(int device_id, hk_comm *world, const rank_entry *table);
+void hki_xla_attach(int device_id, hk_comm *world, const rank_entry *table);
 /* Destroys the communicators of all devices, and aborts calls in progress. */
-HK_API void hocket_xla_detach(void);
+void hki_xla_detach(void);
 
 device *device_of(int id);
 /* Finds or creates the device's group. `lists` has each group's size, and then its members. */

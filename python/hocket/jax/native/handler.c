@@ -9,12 +9,8 @@
  * Those of 0.4 and 0.5 have no checksum.
  * Operands beyond the number of results only order or identify the calls, and are never read. */
 #include "matching.h"
-#include "xla_abi.h"
 
 #include <string.h>
-
-/* The handler. Returns an error object of XLA, or NULL. */
-HK_API void *hocket_xla_call(xla_frame *);
 
 enum { FENCE, ALL_REDUCE, ALL_GATHER, REDUCE_SCATTER, ALL_TO_ALL, PERMUTE, RUN_ID };
 enum { CALL, GROUPS, PAIRS, TEXT };
@@ -134,7 +130,7 @@ static void *collective(const xla_frame *f, int device_id, uint32_t run_id)
     return error;
 }
 
-void *hocket_xla_call(xla_frame *f)
+void *hki_xla_call(xla_frame *f)
 {
     const xla_extension *query = f->header.extension;
     if (query && query->type == XLA_METADATA) {

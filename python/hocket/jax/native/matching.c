@@ -6,11 +6,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-atomic_bool hocket_xla_has_threads;
+atomic_bool hki_xla_has_threads;
 
 hk_options matching_options(hk_comm *comm, int tag, const char *name)
 {
-    hk_tool_name_tag(comm, tag, name);
+    name_tag(comm, tag, name);
     return (hk_options){.size = sizeof(hk_options), .tag = tag};
 }
 
@@ -57,7 +57,7 @@ static hk_status report_mismatch(const group *g, const call_id *call)
     const hk_status status = hk_all_gather(&own, all, sizeof own, HK_U8, g->comm, NULL, NULL);
     for (hk_flight_tag_name *at = all; at < all + g->size; at++) {
         matching_check_name(at);
-        hk_tool_name_tag(g->comm, at->tag, at->name);
+        name_tag(g->comm, at->tag, at->name);
     }
     free(all);
     const hk_options o = matching_options(g->comm, call->tag, call->name);
@@ -67,10 +67,10 @@ static hk_status report_mismatch(const group *g, const call_id *call)
 static hk_status match_by_arrival(group *g, const call_id *call)
 {
     const hk_options o = matching_options(g->comm, HK_FLIGHT_HANDSHAKE(g->tag), call->name);
-    int32_t highest[] = {call->tag, hocket_xla_has_threads ? 0 : ~call->tag}; /* tags are >= 0 */
+    int32_t highest[] = {call->tag, hki_xla_has_threads ? 0 : ~call->tag}; /* tags are >= 0 */
     const hk_status status = hk_all_reduce(highest, highest, 2, HK_I32, HK_MAX, g->comm, &o, NULL);
     if (status) return status;
-    hk_tool_name_tag(g->comm, o.tag, NULL); /* on a rank that is ahead, it names another call */
+    name_tag(g->comm, o.tag, NULL); /* on a rank that is ahead, it names another call */
     if (!highest[1]) g->state = BY_ANNOUNCEMENT;
     return !highest[1] || highest[0] == ~highest[1] ? HK_OK : report_mismatch(g, call);
 }
@@ -81,7 +81,7 @@ hk_status matching_begin(const device *d, group *g, const call_id *call)
     hk_status status = g->state == UNCONNECTED ? wait_for_members(d, g, call) : HK_OK;
     if (g->state == BY_ARRIVAL) status = match_by_arrival(g, call);
     if (g->state == BY_ANNOUNCEMENT) status = announcements_match(g, call);
-    hk_tool_name_tag(g->comm, call->tag, call->name);
+    name_tag(g->comm, call->tag, call->name);
     return g->state == FAILED ? HK_ABORTED : status;
 }
 

@@ -20,8 +20,9 @@
 #define HOCKET_XLA_MATCHING_H
 
 #include "devices.h"
+#include "xla_abi.h"
 
-#include <hocket/unstable/flight.h>
+#include <hocket/unstable/flight_record.h>
 
 #include <stdatomic.h>
 
@@ -33,7 +34,13 @@ typedef struct call_id {
 } call_id;
 
 /* Python sets it before a thread other than the main one starts a module with collectives. */
-HK_API extern atomic_bool hocket_xla_has_threads;
+extern atomic_bool hki_xla_has_threads;
+
+/* The handler. Returns an error object of XLA, or NULL. */
+void *hki_xla_call(xla_frame *);
+/* Makes messages and `hocket why` show `name` in place of calls with this tag. Only the latest
+ * names are kept, so repeat it before each call. NULL removes the name from the flight record. */
+void name_tag(hk_comm *, int tag, const char *name);
 
 /* Waits until all members have this call, and it is its turn. Locks the group, even on failure. */
 hk_status matching_begin(const device *, group *, const call_id *);

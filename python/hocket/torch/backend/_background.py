@@ -6,8 +6,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from ... import _clock, _threads
-from ..._handle import SLICE_US, Handle, Request
-from ..._library import Frame
+from ..._handle import Handle
+from ..._request import SLICE_US, Frame, Request
 
 THREAD_NAME = "hocket-steps"
 

@@ -119,7 +119,7 @@ def _bootstrap_through_store(
     def join(at: int) -> int:
         nonlocal made
         if getattr(o, "is_optional", False):
-            library().hold.hk_tool_watch_mute()  # this thread runs nothing else
+            library().hold.hki_watch_mute()  # this thread runs nothing else
         if is_basic:
             made = _rendezvous.share(o.store, o.group_rank, o.timeout, made)
         elif not made:
@@ -128,7 +128,7 @@ def _bootstrap_through_store(
         with _rendezvous.preferring_route_to(o.store if dials else None):
             if dials and not is_basic:
                 _rendezvous.listen(o.store, o.group_rank, made)
-            library().hold.hk_tool_bootstrap_set_flags(flags)
+            library().hold.hki_comm_set_bootstrap_flags(flags)
             public = _bootstrap.without_secret(made)
             return _bootstrap.create_at(at, o.group_rank, o.group_size, public, settings)
 
@@ -165,8 +165,8 @@ def bootstrap_from_launcher(timeout: timedelta, pg_options: Any) -> tuple[Handle
     facts, settings = _selection.own_facts(_switch.is_requested()), settings_of(timeout, pg_options)
 
     def create(at: int) -> int:
-        library().hold.hk_tool_bootstrap_set_flags(facts.flags)
-        return int(library().free.hk_comm_create_env(at, ctypes.byref(settings)))
+        library().hold.hki_comm_set_bootstrap_flags(facts.flags)
+        return int(library().free.hk_comm_create_env(at, settings))
 
     return _bootstrap.meet(create, BY_STATUS), facts
 
@@ -206,9 +206,7 @@ def derive(parent: Group, ranks: list[int], timeout: timedelta, behavior: Behavi
 def set_parent(handle: Handle, parent: Group | None, ranks: list[int]) -> None:
     """Gives it the order of summation of those ranks' group in ``parent``, or of a whole job."""
     numbers = (ctypes.c_int * len(ranks))(*ranks)
-    if status := handle.lib.hold.hk_tool_set_parent(
-        handle.at, parent and parent._handle.at, numbers
-    ):
+    if status := handle.lib.hold.set_parent(handle.at, parent and parent._handle.at, numbers):
         raise handle.error(status)
 
 

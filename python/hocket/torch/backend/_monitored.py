@@ -16,7 +16,8 @@ from torch import Tensor
 
 from ... import _clock
 from ..._errors import Error
-from ..._handle import Handle, Request
+from ..._handle import Handle
+from ..._request import Request
 from ..base._messages import ANY_SOURCE, MONITORED_BARRIER, MONITORED_PRESENCE, NO_TIMEOUT, Messages
 
 _REPLY_SECONDS = 10.0  # for a reply between two ranks that have both arrived

@@ -166,7 +166,7 @@ def _route_to(store: Any) -> tuple[bytes, bytes] | tuple[None, None]:
 @contextlib.contextmanager
 def preferring_route_to(store: Any) -> Iterator[None]:
     """Ids that this thread creates or joins then lead to the store's network first."""
-    set_store, route = library().hold.hk_tool_bootstrap_set_store, _route_to(store)
+    set_store, route = library().hold.hki_rendezvous_set_store, _route_to(store)
     try:
         set_store(*route)
         yield
@@ -213,7 +213,7 @@ def _addresses_key(made: bytes) -> str:
 def listen(store: Any, rank: int, made: bytes) -> None:
     """Lets rank 0 connect to this rank, which must join at once."""
     address = Id()
-    if library().free.hk_tool_connect_back_listen(made, rank, ctypes.addressof(address)):
+    if library().free.hki_id_listen_back(made, rank, ctypes.addressof(address)):
         store.append(_addresses_key(made), _ADDRESS.pack(rank, bytes(address)))
 
 
@@ -284,7 +284,7 @@ class Answers:
             rank, address = _ADDRESS.unpack_from(entries, self._address_bytes)
             self._address_bytes += _ADDRESS.size
             if 0 < rank <= self._peers:
-                library().free.hk_tool_connect_back_add(self._made, rank, address)
+                library().free.hki_id_add_back(self._made, rank, address)
 
     def __call__(self) -> float:
         """Answers those who have asked since. Returns the seconds to wait until the next call."""

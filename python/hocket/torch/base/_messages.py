@@ -8,8 +8,9 @@ from typing import Any
 
 from torch import Tensor
 
-from ..._handle import Handle, Request
+from ..._handle import Handle
 from ..._library import Options
+from ..._request import Request
 from ..._tables import CODES
 
 ANY_SOURCE = -1

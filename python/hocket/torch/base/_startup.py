@@ -28,7 +28,7 @@ os.register_at_fork(after_in_child=_store_groups.clear)
 
 
 class _Creation(ctypes.Structure):
-    """hk_flight_creation"""
+    """hki_py_creation"""
 
     _fields_ = (
         ("name", ctypes.c_char_p),
@@ -89,7 +89,7 @@ def end() -> None:
 
 def note_store(listens: str = "", dials: str = "") -> None:
     """Without an address, it notes that the store is connected."""
-    library().free.hk_tool_flight_store(os.fsencode(listens), os.fsencode(dials))
+    library().free.flight_store(os.fsencode(listens), os.fsencode(dials))
 
 
 def begin_rendezvous(url: str) -> None:
@@ -146,7 +146,7 @@ def creating(o: Any) -> Iterator[None]:
         with ending():
             yield
         return
-    creation, record = ctypes.byref(_describe(o, name)), library().free.hk_tool_flight_creation
+    creation, record = _describe(o, name), library().free.flight_creation
     deadline, timeout, updater = time.monotonic() + o.timeout.total_seconds(), None, None
     try:
         record(creation, False, None)

@@ -189,7 +189,7 @@ class _Steps:
             counters = _collect(lambda: _optimizer_counters(optimizers, list(self._ddp_models)))
             self._write(counters | {"threads": torch.get_num_threads()})
         self._trace_new_workers()
-        self._library.hk_tool_python_gc_trace()
+        self._library.hki_python_gc_trace()
         self._write({"step": self._steps})
 
     def _trace_new_workers(self) -> None:
@@ -205,7 +205,7 @@ class _Steps:
             return
         self._is_traced = True
         self._write(counters)
-        gc.callbacks.append(self._library.hk_tool_python_gc_callback)
+        gc.callbacks.append(library().binding.gc_callback)
         if native := sys.modules.get("hocket.torch.backend._native"):
             native.extension.trace_step_phases()
         else:

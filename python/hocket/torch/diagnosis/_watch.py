@@ -187,7 +187,7 @@ def _forget_in_child() -> None:
 def _settle(is_clean_exit: bool) -> None:
     """The communicators stay, so that the library tells the other ranks the exit code."""
     if _watched:
-        library().free.hk_tool_watch_settle(is_clean_exit)
+        library().free.hki_watch_settle(is_clean_exit)
     for group in list(_watched) if is_clean_exit else ():
         _build.loaded().unwatch(group)
 

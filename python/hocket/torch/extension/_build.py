@@ -226,7 +226,7 @@ def _is_trusted(cache: Path) -> bool:
 
 def _import(path: Path) -> ModuleType:
     global _loaded
-    library()  # the extension finds libhocket by its soname among the loaded libraries
+    library()  # the extension finds it and its binding by their sonames among the loaded libraries
     spec = importlib.util.spec_from_file_location(_MODULE, path)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
@@ -316,7 +316,7 @@ def _writable(caches: list[Path]) -> Path:
 
 
 def _available_bytes() -> int:
-    return int(library().hold.hk_tool_available_bytes())
+    return int(library().hold.hki_available_bytes())
 
 
 def _check_memory() -> None:
@@ -343,6 +343,7 @@ def _compile(folder: Path, target: Path, log: Path, in_job: bool) -> None:
         *compile_flags(),
         *(f"-iquote{_SOURCES}", "-shared", str(source), "-o", str(folder / "all.so")),
         *("-Xlinker", library().path),  # after a crash, clang++ would preprocess a plain input
+        *("-Xlinker", str(library().binding.__file__)),
         *(f"-L{libraries}" for libraries in _library_folders()),
         *("-lc10", "-ltorch_cpu", "-ltorch_python"),
     ]

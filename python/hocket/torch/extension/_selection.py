@@ -93,7 +93,7 @@ def select(handle: Handle, job: str, own: Facts) -> tuple[bool, bool]:
     Returns whether the ranks use it, and whether any optimizes. Raises on all ranks if it is
     required but unavailable, or if ranks require different backends.
     """
-    flags_of = handle.lib.hold.hk_tool_flags_of
+    flags_of = handle.lib.hold.flags_of
     lowest = {flags_of(handle.at, rank): rank for rank in reversed(range(handle.ranks))}
     first = {
         fact: min(ranks)

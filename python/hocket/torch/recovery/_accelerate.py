@@ -119,7 +119,7 @@ def follow_default_group(first_ranks: int) -> None:
     if not (accelerate := _module()):
         return
     _first_ranks, handle = first_ranks, default_backend()._handle
-    hosts = [handle.lib.hold.hk_tool_host_of(handle.at, rank) for rank in range(handle.rank + 1)]
+    hosts = [handle.lib.hold.host_of(handle.at, rank) for rank in range(handle.rank + 1)]
     _update(
         accelerate,
         num_processes=handle.ranks,

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import math
 import sys
 from collections.abc import Callable, Iterator
@@ -123,7 +122,7 @@ def join(meanwhile: Callable[[], float] = lambda: 0.2) -> None:
     """
     global _has_joined
     backend = default_backend()
-    config = ctypes.byref(settings_of(backend._timeout, backend._pg_options))
+    config = settings_of(backend._timeout, backend._pg_options)
     with _gloo_settings.translated(backend._behavior, backend._rank) as variables:
         create = _variables.overriding(variables)(library().free.hk_comm_create_env)
         handle = _bootstrap.meet(lambda at: create(at, config), BY_STATUS, meanwhile)

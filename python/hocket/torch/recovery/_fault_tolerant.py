@@ -449,7 +449,7 @@ class FaultTolerant:
                 return
             if not self._blocks:
                 reject("use `with` exactly once in each iteration of steps()")
-            library().free.hk_tool_flight_step(step + 1)
+            library().free.flight_step(step + 1)
             with self._catching():
                 self._end_step(step)
             if self._failure is not None:

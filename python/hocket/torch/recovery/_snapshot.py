@@ -116,7 +116,7 @@ class Snapshot:
 
         What the optimizer has written last comes first, as it may still be cached.
         """
-        stream = library().free.hk_tool_copy_streaming
+        stream = library().free.hki_copy_streaming
         is_serial = torch.get_num_threads() <= _MAX_STREAMING_THREADS
         while self._pending:
             buffer, tensor = self._pending.pop()

@@ -64,7 +64,7 @@ def at_exit(comm: Comm) -> None:
     """A collective. The script's exit handlers run first, and end its loaders' workers."""
     comm.barrier()  # opens the connection whose address rank 0 reads
     host, port, own_port = comm.broadcast_object(None if comm.rank else _endpoint(comm))
-    hosts = [library().hold.hk_tool_host_of(comm._handle.at, r) for r in range(comm.ranks)]
+    hosts = [library().hold.host_of(comm._handle.at, r) for r in range(comm.ranks)]
     variables = dict(word.partition("=")[::2] for word in _own_words("environ"))
     variables.update(carried)
     variables.pop("HOCKET_JOIN", None)

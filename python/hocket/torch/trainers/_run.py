@@ -138,7 +138,7 @@ class Run:
         self.is_leader, self._shares_folder = self._disk == self.rank, not any(opened.disks)
         if opened.history:
             text = f"restarted at step {self.resumed.step if self.resumed else 0}".encode()
-            library().free.hk_tool_flight_resume(text, opened.history, len(opened.history))
+            library().free.flight_resume(text, opened.history, len(opened.history))
 
     def regrouping(self, accumulation: int) -> Regrouping | None:
         """Returns None on as many ranks as the run has begun with."""
@@ -205,7 +205,7 @@ class Run:
     def end_step(self, step: int) -> None:
         """Call it when the optimizer, the scheduler and the counter have all advanced."""
         self.step, self._step_start, self._is_torn = step, None, False
-        library().free.hk_tool_flight_step(step)
+        library().free.flight_step(step)
 
     def poll(self) -> None:
         """Does not return after a notice, or a failure that is known."""
@@ -336,7 +336,7 @@ class Run:
         """The restarted ranks keep the job's id and history, so its alerts see a recovery."""
         text = f"with a checkpoint of step {newest.step}" if newest else "without a checkpoint"
         history = ctypes.create_string_buffer(_HISTORY_BYTES)
-        size = library().free.hk_tool_flight_stop(text.encode(), history, len(history))
+        size = library().free.flight_stop(text.encode(), history, len(history))
         if is_writer:
             self.record.save_history(history.raw[:size])
 
@@ -355,7 +355,7 @@ class Run:
         reasons = [f"rank {r} received SIGTERM" for r, view in enumerate(views) if not view[1]]
         reasons += [f"rank {r} has joined" for r, view in enumerate(views) if view[3] < 0]
         if reasons and before and before.ranks == len(views):  # so the abort was no failure
-            library().free.hk_tool_flight_leave(reasons[0].encode())
+            library().free.flight_leave(reasons[0].encode())
         step = max(views)[0]
         is_writer = own == max(view for view in views if view[3] == self._disk) and own[0] == step
         return step if step >= 0 else None, is_writer and self._disk >= 0

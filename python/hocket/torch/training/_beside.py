@@ -72,7 +72,7 @@ class _Hosts:
         self._sums = TwoLevel(self._intra, self._inter, shards, self._check)
 
     def _check(self) -> None:
-        if status := self._handle.lib.hold.hk_tool_check_ranks(self._handle.at):
+        if status := self._handle.lib.hold.check_ranks(self._handle.at):
             raise self._handle.error(status)
 
     def _reduce_parts(self, parts: Sequence[Part], _out: Tensor, _in: Tensor, options: Any) -> Any:
@@ -123,7 +123,7 @@ def _create(group: Any, like: Any, device: torch.device) -> Any:
     backend: Any = NativeBackend(o, joined, behavior)
     hosts: dict[int, list[int]] = {}
     for rank in range(group.size()):
-        hosts.setdefault(handle.lib.hold.hk_tool_host_of(handle.at, rank), []).append(rank)
+        hosts.setdefault(handle.lib.hold.host_of(handle.at, rank), []).append(rank)
     if 1 < len(hosts) < group.size():
         backend = _Hosts(backend, list(hosts.values()), like, device)
     closer: Any = weakref.finalize(group, backend.shutdown)

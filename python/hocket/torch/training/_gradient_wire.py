@@ -112,7 +112,7 @@ def _select(what: str, backend: Any, wire: str) -> str | None:
         _decline(what, backend or _NOT_HOCKET)
     elif (handle := backend._handle).at:
         op, why = what.split()[-1].encode(), ctypes.c_char_p()
-        if handle.lib.hold.hk_tool_codec(handle.at, op, wire.encode(), ctypes.byref(why)):
+        if handle.lib.hold.codec(handle.at, op, wire.encode(), why):
             return _name(wire)
         others = ". Other groups may differ" * (handle.ranks < dist.get_world_size())
         _decline(what, (why.value or b"").decode() + others)

@@ -29,7 +29,7 @@ from ..._library import library
 from ._structure import is_masked, nonzero_rows
 from ._wire import is_small
 
-MAX_RANK = 256  # of hk_tool_factor_round
+MAX_RANK = 256  # of hki_factor_round
 _DEFAULT_RANKS = range(16, 33)
 _SIDE_PER_RANK = 32
 _MIN_ROWS = 64  # fewer are merged with the next dimension, as for stacked experts
@@ -58,7 +58,7 @@ def choose_rank(parameter: Tensor, asked: int) -> int:
 
 
 def _round(factor: Tensor) -> None:
-    library().free.hk_tool_factor_round(factor.data_ptr(), *factor.shape)
+    library().free.hki_factor_round(factor.data_ptr(), *factor.shape)
 
 
 class Matrix:
@@ -117,7 +117,7 @@ class Matrix:
             self._rows = changed.to(self.residual.device)
             return len(changed) * columns
         self._rows = None
-        library().free.hk_tool_factor_orthonormalize(basis.data_ptr(), *self._basis.shape)
+        library().free.hki_factor_orthonormalize(basis.data_ptr(), *self._basis.shape)
         _round(basis.view_as(self._basis))
         return size
 

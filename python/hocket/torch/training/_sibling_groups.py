@@ -13,13 +13,11 @@ shards. The default group must be hocket's, because it knows the hosts.
 
 from __future__ import annotations
 
-import ctypes
 from collections.abc import Sequence
 from typing import Any
 
 import torch.distributed as dist
 
-from ..._library import Site
 from ..._weak import WeakTable
 from ..backend._group import all_backends, backend_of
 
@@ -37,12 +35,6 @@ def has_siblings(backend: Any) -> bool:
     if backend is None or not dist.is_initialized():
         return False
     return leaves_room_for_sibling(backend) and backend in all_backends()
-
-
-def _declared_site(handle: Any, rank: int) -> int:
-    site = Site()
-    has_sites = handle.lib.hold.hk_tool_site_of(handle.at, rank, ctypes.addressof(site))
-    return int(site.number) if has_sites and site.is_declared else 0
 
 
 def _shape(hosts: list[int], sites: list[int]) -> tuple[int, ...]:
@@ -70,8 +62,8 @@ def are_placed_differently(backend: Any) -> bool:
     if (world := backend_of(dist.group.WORLD)) is None:
         return False
     if backend._handle not in _is_unlike and (handle := world._handle).at:
-        hosts = [handle.lib.hold.hk_tool_host_of(handle.at, rank) for rank in range(handle.ranks)]
-        sites = [_declared_site(handle, rank) for rank in range(handle.ranks)]
+        hosts = [handle.lib.hold.host_of(handle.at, rank) for rank in range(handle.ranks)]
+        sites = [handle.lib.hold.declared_site(handle.at, rank) for rank in range(handle.ranks)]
         ranks = backend._members or list(range(backend.size()))
         _is_unlike.add(backend._handle, _placements_differ(ranks, hosts, sites))
     return bool(_is_unlike.get(backend._handle))

@@ -17,8 +17,9 @@ from typing import Any
 from torch import Tensor
 
 from .... import _threads
-from ...._handle import SLICE_US, Handle, Request
+from ...._handle import Handle
 from ...._library import WAIT_EXPIRED
+from ...._request import SLICE_US, Request
 from ._layouts import Layout
 
 # The addresses where a tensor begins and ends. Unless it is contiguous, also the stride in bytes

@@ -23,7 +23,8 @@ from torch import Tensor
 from torch._C import _distributed_c10d as _c10d
 
 from .... import _threads, _uncaught
-from ...._handle import Handle, Request
+from ...._handle import Handle
+from ...._request import Request
 from ...._tables import CODES
 from .. import _callbacks, _sparse
 from ... import _patches

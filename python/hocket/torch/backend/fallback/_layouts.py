@@ -58,9 +58,7 @@ def permutation(item_bytes: int, shape: tuple[int, ...], strides: tuple[int, ...
 @functools.cache
 def _pool() -> Any:
     """Returns the type of a buffer, which gives its memory back when it dies."""
-    alloc, free = library().hold["hk_tool_staging_alloc"], library().hold["hk_tool_staging_free"]
-    alloc.restype, alloc.argtypes = ctypes.c_void_p, [ctypes.c_size_t]
-    free.restype, free.argtypes = None, [ctypes.c_void_p]
+    alloc, free = library().hold.hk_tool_staging_alloc, library().hold.hk_tool_staging_free
 
     class Buffer(ctypes.c_char * (1 << 48)):  # type: ignore[misc]
         @classmethod

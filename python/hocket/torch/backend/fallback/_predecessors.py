@@ -10,8 +10,9 @@ from collections.abc import Callable, Sequence
 
 import torch
 
-from ...._handle import Handle, Request
+from ...._handle import Handle
 from ...._library import Options
+from ...._request import Request
 from .._background import BackgroundRequest
 from ._accesses import Call
 
@@ -30,10 +31,10 @@ class Gate:
         options.after, options.after_count = ctypes.addressof(self._event), 1
 
     def open(self) -> None:
-        self._hold.hk_event_record(self._event)
+        self._hold.hk_event_record(self._event.value)
 
     def __del__(self) -> None:
-        self._hold.hk_event_destroy(self._event)
+        self._hold.hk_event_destroy(self._event.value)
 
 
 def _wait(request: Request) -> None:

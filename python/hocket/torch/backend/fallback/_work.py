@@ -27,7 +27,7 @@ from torch._C._distributed_c10d import Work as _Base
 from torch.futures import Future
 
 from .... import _threads
-from ...._handle import Request
+from ...._request import Request
 from ... import _patches
 from ...base._behavior import HOCKET, Behavior
 from ...extension._build import torch_version

@@ -12,17 +12,17 @@
 namespace hocket {
 namespace {
 
-using Site = hk_python_site;
+using Site = hk_call_site;
 constexpr size_t max_sites = 512;
 
 void find_site(Site &site)
 {
     visit_python_frames([&](const PythonFrame &frame) {
         if (frame.line() < 0) return true; // the interpreter has added it
-        return hk_tool_python_site_add(&site, frame.path().c_str(), frame.line(),
-                                       frame.function().c_str()) != 0;
+        return hk_python_site_add(&site, frame.path().c_str(), frame.line(),
+                                  frame.function().c_str()) != 0;
     });
-    hk_tool_python_site_add(&site, nullptr, 0, nullptr);
+    hk_python_site_add(&site, nullptr, 0, nullptr);
 }
 
 } // namespace
@@ -61,7 +61,7 @@ void record_call_site(hk_comm *comm, at::TensorList tensors)
     const Site &site = current_site();
     std::array<char, 40> data{};
     if (tensors.size() == 1) write_shape(tensors[0], data);
-    hk_tool_python_call_site(comm, &site, data.data());
+    hk_tool_call_site(comm, &site, data.data());
 }
 
 } // namespace hocket

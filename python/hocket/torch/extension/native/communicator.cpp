@@ -94,7 +94,7 @@ Error Communicator::error(hk_status status) const
         text += ". The tag stands for bool or a float8 type: pass the same dtype on all ranks";
     if (status == HK_MISMATCH) text += hk_tool_mismatch_lines(comm);
     if (status == HK_PEER_LOST || status == HK_PEER_LEFT) text += behavior.lost_peer_suffix;
-    hk_tool_python_check_interrupt(true);
+    hk_python_check_interrupt(true);
     return {status, text};
 }
 

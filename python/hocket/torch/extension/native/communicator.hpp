@@ -10,7 +10,7 @@
 #include "trim_guard.hpp"
 
 #include <c10/util/intrusive_ptr.h>
-#include <hocket/unstable/bootstrap.h>
+#include <hocket/unstable/routes.h>
 
 #include <atomic>
 #include <chrono>

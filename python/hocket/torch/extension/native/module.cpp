@@ -322,7 +322,7 @@ void check_signals()
     if (!is_main_thread() || !Py_IsInitialized()) return;
     const py::gil_scoped_acquire gil;
     if (!PyErr_CheckSignals()) return;
-    if (PyErr_ExceptionMatches(PyExc_KeyboardInterrupt)) hk_tool_python_interrupt();
+    if (PyErr_ExceptionMatches(PyExc_KeyboardInterrupt)) hk_python_interrupt();
     throw py::error_already_set();
 }
 
@@ -348,7 +348,7 @@ PYBIND11_MODULE(hocket_torch_native, module)
         FlightRecorder::instance().configure(capacity, tracebacks);
     });
     module.def("trace_step_phases", trace_step_phases);
-    hk_tool_trace_phases_on_demand(trace_step_phases_live);
+    hk_python_trace_phases_on_demand(trace_step_phases_live);
     module.def("before_free", before_free);
     module.def("install_allocator", install_allocator);
     module.def("release_cached_memory", release_cached_memory);

@@ -24,10 +24,10 @@ constexpr uint8_t no_reduction = 0xff;
 struct WatchTables {
     std::mutex mutex;
     std::map<std::pair<const c10d::ProcessGroup *, c10::DeviceType>, Watched> backends;
-    std::unordered_map<uint64_t, hk_python_site> sites{{0, {}}}; // by their stacks
-    const hk_python_site *backward = &sites[0];
+    std::unordered_map<uint64_t, hk_call_site> sites{{0, {}}}; // by their stacks
+    const hk_call_site *backward = &sites[0];
 
-    const hk_python_site *keep(const hk_python_site &site)
+    const hk_call_site *keep(const hk_call_site &site)
     {
         if (sites.size() == max_kept_sites && !sites.contains(site.stack.key)) return &sites[0];
         return &sites.try_emplace(site.stack.key, site).first->second;
@@ -209,7 +209,7 @@ class WatchKernel final : public c10::OperatorKernel {
         Watched backend = tables.find(group.get(), device.type());
         const size_t peer = peer_ ? arguments[*peer_].toInt() : 0;
         if (!backend || peer >= backend->peers.size()) return {};
-        const hk_python_site *site = tables.keep(current_site());
+        const hk_call_site *site = tables.keep(current_site());
         if (backend->has_streams && !*site->line) site = tables.backward;
         lock.unlock();
         if (backend->has_streams && is_capturing(device)) {
