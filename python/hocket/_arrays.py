@@ -18,7 +18,7 @@ from ctypes import c_int32, c_int64, c_uint8, c_uint16, c_uint64, c_void_p
 from typing import Any, NamedTuple
 
 from . import _errors
-from ._library import binding
+from ._library import binding, library
 from ._tables import CODES
 
 
@@ -83,11 +83,6 @@ _NUMBERS = {bool: Form.BOOL, int: Form.INT, float: Form.FLOAT, complex: Form.COM
 _PROTOCOLS = ("__array_interface__", "__dlpack__", "__cuda_array_interface__")
 
 opaque_names: dict[int, bytes] = {}  # of the elements of kind "V", for errors
-
-_capsule_name = ctypes.pythonapi.PyCapsule_GetName
-_capsule_name.restype, _capsule_name.argtypes = ctypes.c_char_p, [ctypes.py_object]
-_capsule_pointer = ctypes.pythonapi.PyCapsule_GetPointer
-_capsule_pointer.restype, _capsule_pointer.argtypes = c_void_p, [ctypes.py_object, ctypes.c_char_p]
 
 
 def _is_masked(kind: type) -> bool:
@@ -251,8 +246,9 @@ def _of_dlpack(what: str, array: Any, write: bool) -> View:
         raise _errors.Invalid(
             f"{what}: {type(array).__name__} gives no view of its memory: {e}"
         ) from None
-    if _capsule_name(capsule) == b"dltensor_versioned":
-        managed = _VersionedTensor.from_address(_capsule_pointer(capsule, b"dltensor_versioned"))
+    pointer = library().hold.PyCapsule_GetPointer
+    if library().hold.PyCapsule_GetName(capsule) == b"dltensor_versioned":
+        managed = _VersionedTensor.from_address(pointer(capsule, b"dltensor_versioned"))
         if managed.major != 1:
             raise _errors.Unsupported(
                 f"{what}: {type(array).__name__} exports DLPack {managed.major}, but hocket reads "
@@ -260,7 +256,7 @@ def _of_dlpack(what: str, array: Any, write: bool) -> View:
             )
         t, readonly = managed.tensor, managed.flags & (managed.READ_ONLY | managed.IS_COPIED)
     else:
-        t, readonly = _Tensor.from_address(_capsule_pointer(capsule, b"dltensor")), False
+        t, readonly = _Tensor.from_address(pointer(capsule, b"dltensor")), False
     if t.device not in (1, 3, 11):  # plain, pinned
         gpu = t.device in (2, 10, 13)  # CUDA, ROCm, managed: a GPU may still compute there
         place = f"GPU {t.device_id}" if gpu else f"a device (DLPack's kind {t.device})"

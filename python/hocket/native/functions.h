@@ -6,7 +6,8 @@
  *     X(INT, hk_comm_split, P0, N1, N2, P3)
  *
  * P is a pointer: an address, None, or an object whose buffer it points to. N is an integer, F a
- * float and O a borrowed object. The result is VOID, INT, or TEXT for bytes or None. */
+ * float, and O an object, for which the call must hold the GIL.
+ * The result is VOID, INT, or TEXT for bytes or None. */
 #ifndef HKI_BINDING_FUNCTIONS_H
 #define HKI_BINDING_FUNCTIONS_H
 
@@ -45,6 +46,7 @@ typedef struct hki_py_function {
 #define N5 (a[5].integer)
 #define N6 (a[6].integer)
 #define F0 (a[0].real)
+#define O0 ((PyObject *)P0)
 #define O3 ((PyObject *)P3)
 
 #define HKI_PY_VOID(call) ((call), (hki_py_value){0})

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: Apache-2.0
- * The functions of the library that Python calls. */
+ * The functions of the library that Python calls, and a few of libc and CPython. */
 #include "functions.h"
 
 #include "api/call_site.h"
@@ -43,6 +43,9 @@ static void print_on_success(const char *line)
 }
 
 #define FUNCTIONS(X)                                                                               \
+    X(INT, memcmp, P0, P1, N2)                                                                     \
+    X(TEXT, PyCapsule_GetName, O0)                                                                 \
+    X(INT, PyCapsule_GetPointer, O0, P1)                                                           \
     X(INT, hk_version, )                                                                           \
     X(TEXT, hk_last_error, P0)                                                                     \
     X(INT, hk_fail, P0)                                                                            \

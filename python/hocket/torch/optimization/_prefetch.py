@@ -10,7 +10,6 @@ the ranks have confirmed that none of their shards has changed.
 
 from __future__ import annotations
 
-import ctypes
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,6 +18,8 @@ from typing import Any
 import torch
 import torch.distributed as dist
 from torch import Tensor
+
+from ..._library import library
 
 # A useless prefetch delays the next transfer. So many right predictions must precede another.
 BACKOFF_AFTER_MISS = 3
@@ -31,9 +32,6 @@ ERROR_HINTS = {
     "HOCKET_OPTIMIZE, in FSDP2's forward pass. If the ranks gather their layers through different "
     "code, such as unshard(), turn it off: HOCKET_OPTIMIZE=allocator,fused-adam,zero-copy"
 }
-
-_memcmp = ctypes.CDLL(None).memcmp
-_memcmp.argtypes = ctypes.c_void_p, ctypes.c_void_p, ctypes.c_size_t
 
 
 def can_gather(layer: Any) -> bool:
@@ -63,7 +61,7 @@ def _has_changed(layer: Any, sent: Tensor) -> bool:
     at, end = sent.data_ptr(), sent.data_ptr() + sent.nbytes
     for parameter in layer.fsdp_params:
         shard = parameter.all_gather_inputs[0].contiguous()
-        if at + shard.nbytes > end or _memcmp(at, shard.data_ptr(), shard.nbytes):
+        if at + shard.nbytes > end or library().free.memcmp(at, shard.data_ptr(), shard.nbytes):
             return True
         at += shard.nbytes
     return bool(at != end)
