@@ -3,9 +3,9 @@
  * addresses. */
 #include "device/device.h"
 
+#include "os/library.h"
 #include "os/os.h"
 
-#include <dlfcn.h>
 #include <link.h>
 
 /* Of cuda.h: attributes of a pointer, and what they say. */
@@ -35,9 +35,8 @@ void hki_device_find_driver(hki_device *d)
     d->loads = l.now;
     if (found != DRIVER) return;
     /* It stays loaded from now on, as its functions are called from here. */
-    void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
-    if (driver) *(void **)&d->get_attributes = dlsym(driver, "cuPointerGetAttributes");
-    if (d->get_attributes) memset(d->host, 0, sizeof d->host);
+    const hki_function function = {&d->get_attributes, "cuPointerGetAttributes", false};
+    if (!hki_library_attach("libcuda.so.1", &function, 1)) memset(d->host, 0, sizeof d->host);
 }
 
 typedef struct answer {

@@ -3,8 +3,8 @@
 #include "device/gpu.h"
 
 #include "codec/kernel.h"
+#include "os/library.h"
 
-#include <dlfcn.h>
 #include <pthread.h>
 #include <stdio.h>
 
@@ -53,11 +53,9 @@ static const char *missing;
 
 static void load(void)
 {
-    void *driver = dlopen("libcuda.so.1", RTLD_LAZY | RTLD_NOLOAD | RTLD_NODELETE);
-#define FIND(name, ...)                                                                            \
-    *(void **)&cuda.name = driver ? dlsym(driver, #name) : NULL;                                   \
-    missing = missing || cuda.name ? missing : #name;
-    FUNCTIONS(FIND)
+#define ROW(name, ...) {&cuda.name, #name, false},
+    static const hki_function functions[] = {FUNCTIONS(ROW)};
+    missing = hki_library_attach("libcuda.so.1", functions, HKI_COUNT(functions));
 }
 
 const char *hki_gpu_load_driver(void)

@@ -4,6 +4,8 @@
 
 #include "perf.h"
 
+#include "os/library.h"
+
 #include <dlfcn.h>
 #include <string.h>
 #include <unistd.h>
@@ -39,27 +41,21 @@ static void check_result(const char *function, int result)
 }
 #define CALL(function, ...) check_result(#function, (function)(__VA_ARGS__))
 
-static void *find_function(void *driver, const char *name)
-{
-    void *function = dlsym(driver, name);
-    if (!function)
-        tool_fail(TOOL_COMMUNICATOR,
-                  "--device cuda: libcuda.so.1 has no %s: install a driver for CUDA 11 or later",
-                  name);
-    return function;
-}
-
 void perf_cuda_load(void)
 {
-    void *driver = dlopen("libcuda.so.1", RTLD_NOW | RTLD_LOCAL);
-    if (!driver)
+    static const char library[] = "libcuda.so.1";
+#define ROW(name, ...) {&(name), #name, false},
+    static const hki_function functions[] = {DRIVER_FUNCTIONS(ROW)};
+    const char *missing = hki_library_load(library, functions, HKI_COUNT(functions));
+    if (missing == library)
         tool_fail(TOOL_COMMUNICATOR,
                   "--device cuda: cannot load the CUDA driver (%s): install NVIDIA's driver, add "
                   "its folder to LD_LIBRARY_PATH, or use --device cpu",
                   dlerror());
-#define FIND(name, ...) (name) = find_function(driver, #name);
-    DRIVER_FUNCTIONS(FIND)
-#undef FIND
+    if (missing)
+        tool_fail(TOOL_COMMUNICATOR,
+                  "--device cuda: libcuda.so.1 has no %s: install a driver for CUDA 11 or later",
+                  missing);
     int visible = 0;
     const int result = cuInit(0);
     if (result != CUDA_NO_DEVICE) {

@@ -3,9 +3,9 @@
  * of libhwloc.so.15, so building needs no hwloc.h. Other major versions have another ABI. */
 #include "topo.h"
 
+#include "os/library.h"
 #include "os/network.h"
 
-#include <dlfcn.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -81,17 +81,18 @@ char *ask_hwloc(topo_node *root, bool *is_local)
     static void *topology; /* never destroyed: it owns the capture */
     static char *xml;
     int bytes;
-    void *hwloc = dlopen("libhwloc.so.15", RTLD_NOW | RTLD_LOCAL);
-    if (!hwloc) return NULL;
-    int (*init)(void **) = dlsym(hwloc, "hwloc_topology_init");
-    int (*filter)(void *, int) = dlsym(hwloc, "hwloc_topology_set_io_types_filter");
-    int (*load)(void *) = dlsym(hwloc, "hwloc_topology_load");
-    hwloc_object *(*object)(void *, int, unsigned) = dlsym(hwloc, "hwloc_get_obj_by_depth");
-    int (*write)(void *, char **, int *, long) = dlsym(hwloc, "hwloc_topology_export_xmlbuffer");
-    int (*is_this_system)(void *) = dlsym(hwloc, "hwloc_topology_is_thissystem");
-    type_string = dlsym(hwloc, "hwloc_obj_type_string");
-    set_info = dlsym(hwloc, "hwloc_obj_add_info");
-    if (!init || !filter || !load || !object || !write || !type_string || !set_info) return NULL;
+    int (*init)(void **), (*filter)(void *, int), (*load)(void *), (*is_this_system)(void *);
+    int (*write)(void *, char **, int *, long);
+    hwloc_object *(*object)(void *, int, unsigned);
+    const hki_function functions[] = {{&init, "hwloc_topology_init", false},
+                                      {&filter, "hwloc_topology_set_io_types_filter", false},
+                                      {&load, "hwloc_topology_load", false},
+                                      {&object, "hwloc_get_obj_by_depth", false},
+                                      {&write, "hwloc_topology_export_xmlbuffer", false},
+                                      {&is_this_system, "hwloc_topology_is_thissystem", true},
+                                      {&type_string, "hwloc_obj_type_string", false},
+                                      {&set_info, "hwloc_obj_add_info", false}};
+    if (hki_library_load("libhwloc.so.15", functions, HKI_COUNT(functions))) return NULL;
     if (init(&topology) || filter(topology, FILTER_KEEP_IMPORTANT) || load(topology)) return NULL;
     if (is_this_system && !is_this_system(topology)) *is_local = false;
     walk(root, object(topology, 0, 0), 1);

@@ -8,7 +8,8 @@
 #include "devices.h"
 #include "nvml_abi.h"
 
-#include <dlfcn.h>
+#include "os/library.h"
+
 #include <stdarg.h>
 #include <stdlib.h>
 #include <string.h>
@@ -45,24 +46,16 @@ static bool failed(capture_element *out, int index, const char *function, unsign
 
 #define FAILS(out, index, function, ...) failed(out, index, #function, function(__VA_ARGS__))
 
-static void *find(void *library, const char *name, const char **missing)
-{
-    void *function = dlsym(library, name);
-    /* Older drivers lack these. */
-    const bool optional = !strcmp(name, "nvmlDeviceGetNvLinkRemoteDeviceType") ||
-                          !strcmp(name, "nvmlDeviceGetFieldValues");
-    if (!function && !optional) *missing = name;
-    return function;
-}
-
 static bool load(capture_element *out)
 {
-    const char *missing = NULL;
-    void *library = dlopen("libnvidia-ml.so.1", RTLD_NOW | RTLD_LOCAL);
-    if (!library) return false;
-#define FIND(result, name, ...) name = find(library, #name, &missing);
-    FUNCTIONS(FIND)
-    if (missing) write_info(out, "NVMLError", "the driver is too old: it lacks %s", missing);
+    static const char library[] = "libnvidia-ml.so.1";
+    /* Older drivers lack these two. */
+#define ROW(result, name, ...)                                                                     \
+    {&(name), #name, strstr(#name, "RemoteDeviceType") || strstr(#name, "FieldValues")},
+    const hki_function functions[] = {FUNCTIONS(ROW)};
+    const char *missing = hki_library_load(library, functions, HKI_COUNT(functions));
+    if (missing && missing != library)
+        write_info(out, "NVMLError", "the driver is too old: it lacks %s", missing);
     return !missing;
 }
 

@@ -4,7 +4,8 @@
  * captures that are written from /sys, and 2.9 crashes on missing attributes. */
 #include "topo.h"
 
-#include <dlfcn.h>
+#include "os/library.h"
+
 #include <string.h>
 
 enum { MAX_ELEMENTS = 16 * MOST };
@@ -29,11 +30,9 @@ FUNCTIONS(DECLARE)
 
 bool xml_load(void)
 {
-    void *library = dlopen("libexpat.so.1", RTLD_NOW | RTLD_LOCAL);
-    bool found = library != NULL;
-#define FIND(result, name, ...) found = found && (name = dlsym(library, #name));
-    FUNCTIONS(FIND)
-    return found;
+#define ROW(result, name, ...) {&(name), #name, false},
+    static const hki_function functions[] = {FUNCTIONS(ROW)};
+    return !hki_library_load("libexpat.so.1", functions, HKI_COUNT(functions));
 }
 
 typedef struct xml_reader {
