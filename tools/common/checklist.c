@@ -1,8 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "common/checklist.h"
 
-#include "common/output.h"
-
 #include <assert.h>
 #include <math.h>
 #include <stdarg.h>
@@ -74,19 +72,13 @@ void checklist_print(const checklist *list, FILE *to)
     }
 }
 
-void checklist_json(const checklist *list, FILE *to)
+void checklist_json(const checklist *list, json_writer *json)
 {
-    fputc('[', to);
+    json_write(json, "checks:[");
     for (const checklist_item *item = list->items; item < list->items + list->n; item++) {
-        fprintf(to, "%s\n{\"name\": \"%s\", \"verdict\": \"%s\", \"measured\": ",
-                item == list->items ? "" : ",", item->name, verdicts[item->verdict]);
-        output_json(to, item->measured);
-        fputs(", \"remedy\": ", to);
-        output_json(to, item->remedy);
-        if (has_prediction(item))
-            fprintf(to, ", \"speedup\": %.3f}", item->speedup);
-        else
-            fputs(", \"speedup\": null}", to);
+        json_write(json, "\n{name:%s verdict:%s measured:%s remedy:%s", item->name,
+                   verdicts[item->verdict], item->measured, item->remedy);
+        json_write(json, has_prediction(item) ? "speedup:%.3f}" : "speedup:null}", item->speedup);
     }
-    fputc(']', to);
+    json_write(json, "]");
 }

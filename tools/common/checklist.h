@@ -3,8 +3,7 @@
 #ifndef HOCKET_CHECKLIST_H
 #define HOCKET_CHECKLIST_H
 
-#include <stddef.h>
-#include <stdio.h>
+#include "common/output.h"
 
 #define CHECKLIST_ITEMS 32
 #define CHECKLIST_TEXT 512
@@ -39,7 +38,7 @@ size_t checklist_problems(const checklist *);
 /* Moves the problems to the end, by falling speedup. "combined" stays last. */
 void checklist_sort(checklist *);
 void checklist_print(const checklist *, FILE *to);
-/* Writes a JSON array of objects with the keys name, verdict, measured, remedy and speedup. */
-void checklist_json(const checklist *, FILE *to);
+/* Writes the member "checks": objects with the keys name, verdict, measured, remedy and speedup. */
+void checklist_json(const checklist *, json_writer *);
 
 #endif

@@ -2,6 +2,7 @@
 #include "output.h"
 
 #include <stdarg.h>
+#include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -28,13 +29,6 @@ const char *output_escaped(const char *text)
     static char escaped[4096];
     hki_escape_as(escaped, sizeof escaped, text, strlen(text), HKI_TERMINAL);
     return escaped;
-}
-
-void output_json(FILE *stream, const char *text)
-{
-    fputc('"', stream);
-    output_text(stream, text, HKI_JSON);
-    fputc('"', stream);
 }
 
 void output_line(FILE *stream, const char *format, ...)
@@ -84,4 +78,53 @@ void output_escape_stderr(void)
     setvbuf(stderr, NULL, _IOFBF, 0); /* one write a line, so that lines of ranks do not mix */
     setvbuf(filter, NULL, _IOLBF, 0);
     stderr = filter;
+}
+
+/* Writes the argument of the conversion at `format`, and returns the conversion's length. */
+static size_t write_argument(FILE *to, const char *format, va_list *args)
+{
+    const size_t last = strcspn(format, "sduxfg");
+    char spec[16] = "";
+    memcpy(spec, format, last + 1);
+    if (format[last] == 's') {
+        const char *text = va_arg(*args, const char *);
+        fputs(text ? "\"" : "null", to);
+        if (text) output_text(to, text, HKI_JSON);
+        if (text) fputc('"', to);
+    } else if (strchr("fg", format[last])) {
+        fprintf(to, spec, va_arg(*args, double)); // NOLINT(bugprone-branch-clone): types differ
+    } else if (strpbrk(spec, "lz")) {
+        fprintf(to, spec, va_arg(*args, uint64_t));
+    } else {
+        fprintf(to, spec, va_arg(*args, unsigned));
+    }
+    return last + 1;
+}
+
+void json_write(json_writer *json, const char *format, ...)
+{
+    va_list args;
+    va_start(args, format);
+    while (*format) {
+        format += strspn(format, " ");
+        const size_t space = strspn(format, " \n");
+        const char *token = format + space;
+        if (json->needs_comma && !strchr("]}", *token))
+            fputs(space || json->is_compact ? "," : ", ", json->to);
+        fwrite(format, 1, space, json->to);
+        if (!*token) break;
+        const char *end = token + (strchr("[]{}", *token) ? 1 : strcspn(token, ":]} \n"));
+        const bool is_key = *end == ':';
+        const char *quote = is_key && *token != '%' ? "\"" : "";
+        fputs(quote, json->to);
+        for (const char *at = token; at < end;)
+            if (*at == '%')
+                at += write_argument(json->to, at, &args);
+            else
+                fputc(*at++, json->to);
+        if (is_key) fprintf(json->to, json->is_compact ? "%s:" : "%s: ", quote);
+        json->needs_comma = !is_key && !strchr("[{", end[-1]);
+        format = end + is_key;
+    }
+    va_end(args);
 }

@@ -10,8 +10,6 @@
 
 /* Writes `text`, escaped for `syntax`. Returns the number of characters written. */
 int output_text(FILE *stream, const char *text, hki_syntax syntax);
-/* Writes `text` as a JSON string, with the quotes. */
-void output_json(FILE *stream, const char *text);
 /* Formats one line, escapes it for a terminal and appends a newline. */
 __attribute__((format(printf, 2, 3))) void output_line(FILE *stream, const char *format, ...);
 /* Formats the indices that are set in has[n] as "0,2,5-7", with a hyphen for runs of `shortest` or
@@ -23,5 +21,16 @@ void output_escape_stderr(void);
 /* Escapes a name for one line of a message; the filter of stderr would let its newlines pass. The
  * result is valid until the next call. */
 const char *output_escaped(const char *text);
+
+typedef struct json_writer {
+    FILE *to;
+    bool is_compact;  /* no space after commas and colons */
+    bool needs_comma; /* before the next member or element */
+} json_writer;
+
+/* Continues a JSON document. `format` is JSON without commas and without quotes around keys, as in
+ * "{rank:%u host:%s times:[". %s writes an escaped string, or null for NULL. Numbers take printf's
+ * d, u, x, f and g, with l, ll or z. White space is kept only from a newline on. */
+__attribute__((format(printf, 2, 3))) void json_write(json_writer *, const char *format, ...);
 
 #endif

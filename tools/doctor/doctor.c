@@ -77,9 +77,10 @@ static void print(const checklist *list)
         problems -= !strcmp(list->items[i].name, "combined"); /* it sums up the others */
     }
     if (given.json) {
-        printf("{\"problems\": %zu, \"checked\": %zu, \"checks\": ", problems, checked);
-        checklist_json(list, stdout);
-        puts("}");
+        json_writer json = {.to = stdout};
+        json_write(&json, "{problems:%zu checked:%zu", problems, checked);
+        checklist_json(list, &json);
+        json_write(&json, "}\n");
     } else if (!checked) {
         checklist_print(list, stdout);
         printf("no verdict: %s\n", list->items->measured);

@@ -73,47 +73,38 @@ void perf_report_row(perf_run *r, const perf_result *x)
     fflush(stdout);
 }
 
-static void write_result(FILE *f, const perf_run *r, const perf_result *x)
+static void write_result(json_writer *json, const perf_run *r, const perf_result *x)
 {
     const double bw = perf_algbw(x);
-    fprintf(
-        f,
-        "  {\"bytes\": %zu, \"count\": %zu, \"p50_us\": %.3f, \"p99_us\": %.3f, \"min_us\": %.3f, ",
-        x->bytes, x->count, x->p50_us, x->p99_us, x->min_us);
-    fprintf(f,
-            "\"algbw_gbs\": %.4f, \"busbw_gbs\": %.4f, \"wrong\": %llu, \"calls\": %zu, "
-            "\"predicted_us\": %.3f, \"algorithm\": \"%s\"",
-            bw, bw * r->bus_factor, (unsigned long long)x->wrong, x->calls, x->predicted_us,
-            x->algorithm ? x->algorithm : "");
-    fprintf(f, ", \"mean_us\": %.3f", x->mean_us);
-    if (x->pair[0] >= 0) fprintf(f, ", \"pair\": [%d, %d]", x->pair[0], x->pair[1]);
-    fputs("}", f);
+    json_write(json, "\n  {bytes:%zu count:%zu p50_us:%.3f p99_us:%.3f min_us:%.3f", x->bytes,
+               x->count, x->p50_us, x->p99_us, x->min_us);
+    json_write(json, "algbw_gbs:%.4f busbw_gbs:%.4f wrong:%llu calls:%zu", bw, bw * r->bus_factor,
+               (unsigned long long)x->wrong, x->calls);
+    json_write(json, "predicted_us:%.3f algorithm:%s mean_us:%.3f", x->predicted_us,
+               x->algorithm ? x->algorithm : "", x->mean_us);
+    json_write(json, x->pair[0] >= 0 ? "pair:[%d %d]}" : "}", x->pair[0], x->pair[1]);
 }
 
 static bool write_json(const perf_run *r)
 {
     const perf_options *o = r->o;
-    FILE *f = fopen(o->json, "w");
-    if (!f) return false;
+    json_writer json = {.to = fopen(o->json, "w")};
+    if (!json.to) return false;
     hk_stats_t s = {.size = sizeof s};
     hk_stats(r->comm, &s);
-    fprintf(f, "{\"op\": \"%s\", \"ranks\": %d, \"dtype\": \"%s\", \"transport\": \"%s\", ",
-            o->name, r->ranks, hk_dtype_name(o->dtype), transport_of(o));
+    json_write(&json, "{op:%s ranks:%d dtype:%s transport:%s", o->name, r->ranks,
+               hk_dtype_name(o->dtype), transport_of(o));
     if (o->cuda) {
-        fputs("\"device\": \"cuda\", \"gpus\": [", f);
-        for (int rank = 0; rank < r->ranks; rank++) {
-            output_json(f, r->gpus[rank].name);
-            fputs(rank + 1 < r->ranks ? ", " : "], ", f);
-        }
+        json_write(&json, "device:%s gpus:[", "cuda");
+        for (int rank = 0; rank < r->ranks; rank++)
+            json_write(&json, "%s", r->gpus[rank].name);
+        json_write(&json, "]");
     }
-    fprintf(f, "\"sent_to_others\": %llu, \"results\": [\n",
-            (unsigned long long)s.links[1].bytes_sent);
-    for (size_t i = 0; i < r->n; i++) {
-        write_result(f, r, &r->results[i]);
-        fputs(i + 1 < r->n ? ",\n" : "\n", f);
-    }
-    fputs("]}\n", f);
-    return !fclose(f);
+    json_write(&json, "sent_to_others:%llu results:[", (unsigned long long)s.links[1].bytes_sent);
+    for (size_t i = 0; i < r->n; i++)
+        write_result(&json, r, &r->results[i]);
+    json_write(&json, "\n]}\n");
+    return !fclose(json.to);
 }
 
 /* Prints the means as comment lines: scripts count the columns of the main table from both ends. */

@@ -33,17 +33,16 @@ static void put_call(const show_options *o)
 {
     const hki_call *c = &o->call;
     const hki_rates *r = &plan_given.rates;
-    printf("{\"op\": \"%s\", \"ranks\": %u, \"root\": %u, ", hki_op_name(c->op), c->ranks, c->root);
+    json_writer json = {.to = stdout};
+    json_write(&json, "{op:%s ranks:%u root:%u", hki_op_name(c->op), c->ranks, c->root);
     for (uint32_t rank = 0; c->layout && rank < c->ranks; rank++)
-        printf("%s%u", rank ? ", " : "\"hosts\": [", c->layout->host[rank]);
-    if (c->layout) printf("], ");
-    printf("\"model\": {\"alpha\": %g, \"issue\": %g, \"beta\": %g, \"remoteAlpha\": %g, "
-           "\"remoteBeta\": %g}, \"far\": {\"issue\": %g, \"beta\": %g}, \"finding\": ",
-           r->near.latency_ns / 1e3, r->near.message_ns / 500.0, plan_gb_per_s(r->near.copy_ps),
-           r->far.latency_ns / 1e3, plan_gb_per_s(r->link_ps), r->far.message_ns / 500.0,
-           plan_gb_per_s(r->far.copy_ps));
-    output_json(stdout, o->finding);
-    puts("}");
+        json_write(&json, rank ? "%u" : "hosts:[%u", c->layout->host[rank]);
+    if (c->layout) json_write(&json, "]");
+    json_write(&json, "model:{alpha:%g issue:%g beta:%g remoteAlpha:%g remoteBeta:%g}",
+               r->near.latency_ns / 1e3, r->near.message_ns / 500.0, plan_gb_per_s(r->near.copy_ps),
+               r->far.latency_ns / 1e3, plan_gb_per_s(r->link_ps));
+    json_write(&json, "far:{issue:%g beta:%g} finding:%s}\n", r->far.message_ns / 500.0,
+               plan_gb_per_s(r->far.copy_ps), o->finding);
 }
 
 static void put_prediction(const hki_plans *plans, size_t bytes)

@@ -18,6 +18,8 @@
 
 #include "trace.h"
 
+#include "common/output.h"
+
 #define TRACE_NO_PEER UINT32_MAX
 #define TRACE_NOTES 11
 #define TRACE_SENTENCE 256
@@ -188,7 +190,7 @@ void trace_training_divide(const trace_job *, trace_analysis *);
  * if the user has named it. Returns 0 or an errno. */
 int trace_save_page(const trace_job *, const trace_analysis *, const trace_options *,
                     const char *path, bool is_named);
-/* Writes the timeline as a JSON object of bounded size, with `group` ranks in each row. */
-void trace_write_timeline(const trace_job *, const trace_analysis *, size_t group, FILE *to);
+/* Writes the member "timeline", of bounded size, with `group` ranks in each row. */
+void trace_write_timeline(const trace_job *, const trace_analysis *, size_t group, json_writer *);
 
 #endif

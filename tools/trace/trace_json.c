@@ -8,6 +8,7 @@
 
 #include "common/output.h"
 
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,33 +21,29 @@ enum {
 /* Perfetto needs a tid that fits 31 bits. Linux thread ids have at most 22. */
 static uint32_t track_of(uint32_t thread) { return thread % (SPANS / 2) + LANES + 1; }
 
-typedef struct json_writer {
-    FILE *f;
-    bool comma;
-} json_writer;
-
 static void begin(json_writer *w, const char *phase, uint32_t pid, uint64_t tid, const char *name)
 {
-    fprintf(w->f, "%s{\"ph\":\"%s\",\"pid\":%u,\"tid\":%llu,\"name\":", w->comma ? ",\n" : "",
-            phase, pid, (unsigned long long)tid);
-    output_json(w->f, name);
-    w->comma = true;
+    json_write(w, "\n{ph:%s pid:%u tid:%" PRIu64 " name:%s", phase, pid, tid, name);
 }
 
-static void stamp(json_writer *w, const char *key, uint64_t ns)
+#define US "%" PRIu64 ".%03" PRIu64
+#define US_OF(ns) (ns) / 1000, (ns) % 1000
+
+static void begin_timed(json_writer *w, uint32_t pid, uint64_t tid, const char *name,
+                        const hk_tool_event *e, const char *category)
 {
-    fprintf(w->f, ",\"%s\":%llu.%03u", key, (unsigned long long)(ns / 1000), (unsigned)(ns % 1000));
+    begin(w, "X", pid, tid, name);
+    json_write(w, "ts:" US " dur:" US " cat:%s", US_OF(e->begin_ns), US_OF(e->end_ns - e->begin_ns),
+               category);
 }
 
 /* Track 0 stands for the process. */
 static void name_track(json_writer *w, uint32_t pid, uint64_t tid, const char *name, uint64_t order)
 {
     begin(w, "M", pid, tid, tid ? "thread_name" : "process_name");
-    fputs(",\"args\":{\"name\":", w->f);
-    output_json(w->f, name);
-    fputs("}}", w->f);
+    json_write(w, "args:{name:%s}}", name);
     begin(w, "M", pid, tid, tid ? "thread_sort_index" : "process_sort_index");
-    fprintf(w->f, ",\"args\":{\"sort_index\":%llu}}", (unsigned long long)order);
+    json_write(w, "args:{sort_index:%" PRIu64 "}}", order);
 }
 
 /* ---- Operations */
@@ -54,21 +51,12 @@ static void name_track(json_writer *w, uint32_t pid, uint64_t tid, const char *n
 static void write_operation(json_writer *w, uint32_t pid, uint64_t lane, const hk_tool_event *e,
                             const hk_tool_trace *head)
 {
-    begin(w, "X", pid, lane, hki_op_name(e->op));
-    stamp(w, "ts", e->begin_ns);
-    stamp(w, "dur", e->end_ns - e->begin_ns);
-    fprintf(w->f,
-            ",\"cat\":\"operation\",\"args\":{\"seq\":%llu,\"bytes\":%llu,\"dtype\":\"%s\","
-            "\"algorithm\":",
-            (unsigned long long)e->seq, (unsigned long long)e->bytes,
-            hk_dtype_name((hk_dtype)e->dtype));
-    output_json(w->f, e->name);
-    fprintf(w->f,
-            ",\"root\":%d,\"communicator\":\"%016llx\",\"rank\":%u,\"ranks\":%u,\"status\":\"%s\"",
-            e->root, (unsigned long long)head->uid, head->rank, head->ranks,
-            hk_status_name((hk_status)e->status));
-    stamp(w, "queued_us", e->started_ns - e->begin_ns);
-    fputs("}}", w->f);
+    begin_timed(w, pid, lane, hki_op_name(e->op), e, "operation");
+    json_write(w, "args:{seq:%" PRIu64 " bytes:%" PRIu64 " dtype:%s algorithm:%s root:%d", e->seq,
+               e->bytes, hk_dtype_name((hk_dtype)e->dtype), e->name, e->root);
+    json_write(w, "communicator:\"%016" PRIx64 "\" rank:%u ranks:%u status:%s queued_us:" US "}}",
+               head->uid, head->rank, head->ranks, hk_status_name((hk_status)e->status),
+               US_OF(e->started_ns - e->begin_ns));
 }
 
 /* Each on the first track that is free; what is beyond the last track shares it. lanes: of each
@@ -101,13 +89,9 @@ static void write_timed(json_writer *w, uint32_t pid, const hk_tool_event *e)
                                         [HK_EVENT_ISSUE] = "issue",
                                         [HK_EVENT_WAIT] = "wait"};
     const bool span = e->kind == HK_EVENT_SPAN;
-    begin(w, "X", pid, track_of(e->thread) + (span ? SPANS : 0),
-          e->kind == HK_EVENT_WAIT ? "waits" : e->name);
-    stamp(w, "ts", e->begin_ns);
-    stamp(w, "dur", e->end_ns - e->begin_ns);
-    fprintf(w->f, ",\"cat\":\"%s\"", kinds[e->kind]);
-    if (e->seq) fprintf(w->f, ",\"args\":{\"seq\":%llu}", (unsigned long long)e->seq);
-    fputs("}", w->f);
+    begin_timed(w, pid, track_of(e->thread) + (span ? SPANS : 0),
+                e->kind == HK_EVENT_WAIT ? "waits" : e->name, e, kinds[e->kind]);
+    json_write(w, e->seq ? "args:{seq:%" PRIu64 "}}" : "}", e->seq);
 }
 
 static int by_number(const void *a, const void *b)
@@ -144,11 +128,8 @@ static void write_phases(json_writer *w, const trace_job *j, uint32_t pid)
     if (n) name_track(w, pid, SPANS, "training steps", 0);
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = all[i].event;
-        begin(w, "X", pid, SPANS, e->name);
-        stamp(w, "ts", e->begin_ns);
-        stamp(w, "dur", e->end_ns - e->begin_ns);
-        fprintf(w->f, ",\"cat\":\"phase\",\"args\":{\"page_faults\":%llu}}",
-                (unsigned long long)e->seq);
+        begin_timed(w, pid, SPANS, e->name, e, "phase");
+        json_write(w, "args:{page_faults:%" PRIu64 "}}", e->seq);
     }
     free(all);
 }
@@ -160,8 +141,8 @@ static void write_arrow(json_writer *w, const trace_job *j, const trace_use *u, 
 {
     const trace_file *f = &j->files[u->file];
     begin(w, phase, f->owner, track_of(u->event->thread), hki_op_name(u->event->op));
-    stamp(w, "ts", ns);
-    fprintf(w->f, ",\"cat\":\"last\",\"id\":%zu%s}", id, *phase == 'f' ? ",\"bp\":\"e\"" : "");
+    json_write(w, "ts:" US " cat:%s id:%zu", US_OF(ns), "last", id);
+    json_write(w, *phase == 'f' ? "bp:%s}" : "}", "e");
 }
 
 static void write_arrows(json_writer *w, const trace_job *j)
@@ -179,9 +160,9 @@ static void write_arrows(json_writer *w, const trace_job *j)
 
 bool trace_write_json(const trace_job *j, const char *path)
 {
-    json_writer w = {.f = fopen(path, "w")};
-    if (!w.f) return false;
-    fputs("{\"displayTimeUnit\":\"ms\",\"traceEvents\":[\n", w.f);
+    json_writer w = {.to = fopen(path, "w"), .is_compact = true};
+    if (!w.to) return false;
+    json_write(&w, "{displayTimeUnit:%s traceEvents:[", "ms");
     for (uint32_t k = 0; k < j->nowners; k++) {
         const trace_owner *o = &j->owners[k];
         char name[128];
@@ -192,7 +173,7 @@ bool trace_write_json(const trace_job *j, const char *path)
         write_operations(&w, j, k);
     }
     write_arrows(&w, j);
-    fputs("\n]}\n", w.f);
-    const bool bad = ferror(w.f) != 0;
-    return !fclose(w.f) && !bad;
+    json_write(&w, "\n]}\n");
+    const bool bad = ferror(w.to) != 0;
+    return !fclose(w.to) && !bad;
 }

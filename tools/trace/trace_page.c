@@ -20,46 +20,38 @@ extern const tool_file trace_page, trace_style, trace_program;
 /* Beyond this many ranks, neighbors share a row of the timeline and of the matrix. */
 enum { MAX_ROWS = 128 };
 
-static void write_figures(const trace_figures *f, FILE *to)
+/* Ends the object of a rank or of the job. */
+static void write_figures(const trace_figures *f, const trace_training *t, json_writer *json)
 {
-    fprintf(to,
-            "\"time_ns\":%" PRIu64 ",\"in_flight_ns\":%" PRIu64 ",\"exposed_ns\":%" PRIu64
-            ",\"hidden_ns\":%" PRIu64 ",\"wait_ns\":%" PRIu64 ",\"startup_ns\":%" PRIu64
-            ",\"caused_ns\":%" PRIu64 ",\"sent_bytes\":%" PRIu64 ",\"rate\":%.0f",
-            f->time_ns, f->in_flight_ns, f->exposed_ns, f->hidden_ns, f->wait_ns, f->startup_ns,
-            f->caused_ns, f->sent_bytes, trace_rate(f));
-}
-
-static void write_step(const trace_training *t, FILE *to)
-{
-    if (!t->steps) return;
-    fprintf(to, ",\"step\":{\"ns\":%.0f,\"fault_ns\":%.0f,\"gc_ns\":%.0f,\"part_ns\":", t->step_ns,
-            t->fault_ns, t->gc_ns);
+    json_write(json,
+               "time_ns:%" PRIu64 " in_flight_ns:%" PRIu64 " exposed_ns:%" PRIu64
+               " hidden_ns:%" PRIu64 " wait_ns:%" PRIu64 " startup_ns:%" PRIu64
+               " caused_ns:%" PRIu64 " sent_bytes:%" PRIu64 " rate:%.0f",
+               f->time_ns, f->in_flight_ns, f->exposed_ns, f->hidden_ns, f->wait_ns, f->startup_ns,
+               f->caused_ns, f->sent_bytes, trace_rate(f));
+    if (!t->steps) return json_write(json, "}");
+    json_write(json, "step:{ns:%.0f fault_ns:%.0f gc_ns:%.0f part_ns:[", t->step_ns, t->fault_ns,
+               t->gc_ns);
     for (int part = 0; part < STEP_PARTS; part++)
-        fprintf(to, "%c%.0f", part ? ',' : '[', t->part_ns[part]);
-    fputs("]}", to);
+        json_write(json, "%.0f", t->part_ns[part]);
+    json_write(json, "]}}");
 }
 
-static void write_ranks(const trace_job *job, const trace_analysis *a, FILE *to)
+static void write_ranks(const trace_job *job, const trace_analysis *a, json_writer *json)
 {
-    fputs("\"total\":{", to);
-    write_figures(&a->total, to);
-    write_step(&a->training, to);
-    fputs("},\"ranks\":[", to);
+    json_write(json, "total:{");
+    write_figures(&a->total, &a->training, json);
+    json_write(json, "ranks:[");
     for (size_t k = 0; k < a->nranks; k++) {
         const trace_owner *owner = &job->owners[k];
-        fprintf(to, "%s\n{\"rank\":%u,\"pid\":%d,\"from_ns\":%" PRIu64 ",\"host\":", k ? "," : "",
-                owner->rank, owner->pid, owner->from);
-        output_json(to, owner->host);
-        fputc(',', to);
-        write_figures(&a->ranks[k].figures, to);
-        write_step(&a->ranks[k].training, to);
-        fputc('}', to);
+        json_write(json, "\n{rank:%u pid:%d from_ns:%" PRIu64 " host:%s", owner->rank, owner->pid,
+                   owner->from, owner->host);
+        write_figures(&a->ranks[k].figures, &a->ranks[k].training, json);
     }
-    fputs("],\n", to);
+    json_write(json, "]");
 }
 
-static void write_matrix(const trace_analysis *a, size_t group, FILE *to)
+static void write_matrix(const trace_analysis *a, size_t group, json_writer *json)
 {
     const size_t rows = (a->nranks + group - 1) / group;
     uint64_t *wait_ns = tool_alloc(rows * rows * sizeof *wait_ns);
@@ -67,17 +59,17 @@ static void write_matrix(const trace_analysis *a, size_t group, FILE *to)
         for (size_t late = 0; late < a->nranks; late++)
             wait_ns[waiting / group * rows + late / group] +=
                 a->wait_ns[waiting * a->nranks + late];
-    fputs("\"wait_ns\":[", to);
+    json_write(json, "\nwait_ns:[");
     for (size_t i = 0; i < rows * rows; i++)
-        fprintf(to, "%s%" PRIu64, i ? "," : "", wait_ns[i]);
-    fputs("],\n", to);
+        json_write(json, "%" PRIu64, wait_ns[i]);
+    json_write(json, "]");
     free(wait_ns);
 }
 
 /* Sums the collectives by operation and power of two. A collective's transfer lasts from its start
  * on the last rank to its end on the last rank. Concurrent transfers of a communicator count
  * once. */
-static void write_sizes(const trace_job *job, FILE *to)
+static void write_sizes(const trace_job *job, json_writer *json)
 {
     enum { OPS = 32, POWERS = 64 };
     struct {
@@ -105,15 +97,12 @@ static void write_sizes(const trace_job *job, FILE *to)
         sums[i].count++;
         sums[i].bytes += (double)bytes;
     }
-    fputs("\"sizes\":[", to);
-    for (uint32_t i = 0, written = 0; i < OPS * POWERS; i++)
+    json_write(json, "\nsizes:[");
+    for (uint32_t i = 0; i < OPS * POWERS; i++)
         if (sums[i].count)
-            fprintf(to,
-                    "%s\n{\"op\":\"%s\",\"count\":%" PRIu64 ",\"transfer_ns\":%" PRIu64
-                    ",\"bytes\":%.0f}",
-                    written++ ? "," : "", hki_op_name(i / POWERS), sums[i].count,
-                    sums[i].transfer_ns, sums[i].bytes);
-    fputs("],\n", to);
+            json_write(json, "\n{op:%s count:%" PRIu64 " transfer_ns:%" PRIu64 " bytes:%.0f}",
+                       hki_op_name(i / POWERS), sums[i].count, sums[i].transfer_ns, sums[i].bytes);
+    json_write(json, "]");
     free(sums);
 }
 
@@ -121,27 +110,22 @@ static void write_data(const trace_job *job, const trace_analysis *a, const trac
                        FILE *to)
 {
     const size_t group = (a->nranks - 1) / MAX_ROWS + 1;
-    fputs("{\"folder\":", to);
-    output_json(to, options->folder);
-    fprintf(to,
-            ",\"communicators\":%zu,\"clocks\":%zu,\"clock_error_ns\":%" PRIu64
-            ",\"end_ns\":%" PRIu64 ",\"link\":%" PRIu64 ",\"group\":%zu,\"straggler\":%" PRId64
-            ",\"missing_files\":%zu,\"unfinished_files\":%zu,\"dropped\":%" PRIu64 ",\n",
-            a->communicators, job->nclocks, job->doubt_ns, a->end_ns, options->link, group,
-            a->straggler == TRACE_NO_PEER ? -1 : (int64_t)a->straggler, a->missing_files,
-            job->partial, job->dropped);
-    fprintf(to, "\"live\":%d,", job->is_live);
-    write_ranks(job, a, to);
-    write_matrix(a, group, to);
-    write_sizes(job, to);
+    json_writer json = {.to = to, .is_compact = true};
+    json_write(&json, "{folder:%s communicators:%zu clocks:%zu clock_error_ns:%" PRIu64,
+               options->folder, a->communicators, job->nclocks, job->doubt_ns);
+    json_write(&json, "end_ns:%" PRIu64 " link:%" PRIu64 " group:%zu straggler:%d", a->end_ns,
+               options->link, group, a->straggler == TRACE_NO_PEER ? -1 : (int)a->straggler);
+    json_write(&json, "missing_files:%zu unfinished_files:%zu dropped:%" PRIu64 "\nlive:%d",
+               a->missing_files, job->partial, job->dropped, job->is_live);
+    write_ranks(job, a, &json);
+    write_matrix(a, group, &json);
+    write_sizes(job, &json);
     checklist *checks = tool_alloc(sizeof *checks);
     trace_checklist(job, a, options, checks);
-    fputs("\"checks\":", to);
-    checklist_json(checks, to);
+    checklist_json(checks, &json);
     free(checks);
-    fputs(",\n\"timeline\":", to);
-    trace_write_timeline(job, a, group, to);
-    fputc('}', to);
+    trace_write_timeline(job, a, group, &json);
+    json_write(&json, "}");
 }
 
 static void write_page(const trace_job *job, const trace_analysis *a, const trace_options *options,

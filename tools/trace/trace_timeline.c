@@ -31,20 +31,19 @@ static trace_intervals copy_set(const trace_rank *rank, int which)
     return set;
 }
 
-static void write_intervals(const trace_rank *rank, int which, FILE *to)
+static void write_intervals(const trace_rank *rank, int which, json_writer *json)
 {
     const trace_intervals set = copy_set(rank, which);
-    fputc('[', to);
+    json_write(json, "[");
     for (size_t i = 0; i < set.n; i++)
-        fprintf(to, "%s%" PRIu64 ",%" PRIu64 ",%u", i ? "," : "",
-                set.at[i].from - (i ? set.at[i - 1].to : 0), set.at[i].to - set.at[i].from,
-                set.at[i].peer);
-    fputc(']', to);
+        json_write(json, "%" PRIu64 " %" PRIu64 " %u", set.at[i].from - (i ? set.at[i - 1].to : 0),
+                   set.at[i].to - set.at[i].from, set.at[i].peer);
+    json_write(json, "]");
     free(set.at);
 }
 
 static void write_bins(const trace_rank *ranks, size_t nranks, int which, size_t bins,
-                       uint64_t bin_ns, FILE *to)
+                       uint64_t bin_ns, json_writer *json)
 {
     uint64_t *covered_ns = tool_alloc(bins * sizeof *covered_ns);
     for (size_t k = 0; k < nranks; k++) {
@@ -56,35 +55,34 @@ static void write_bins(const trace_rank *ranks, size_t nranks, int which, size_t
             }
         free(set.at);
     }
-    fputc('"', to);
+    char text[MAX_BINS + 1] = "";
     for (size_t bin = 0; bin < bins; bin++) {
         const double share = (double)covered_ns[bin] / (double)bin_ns / (double)nranks;
-        fputc(digits[((size_t)(2 * share * (double)(strlen(digits) - 1)) + 1) / 2], to);
+        text[bin] = digits[((size_t)(2 * share * (double)(strlen(digits) - 1)) + 1) / 2];
     }
-    fputc('"', to);
+    json_write(json, "%s", text);
     free(covered_ns);
 }
 
-static void write_rows(const trace_analysis *a, size_t group, FILE *to)
+static void write_rows(const trace_analysis *a, size_t group, json_writer *json)
 {
     size_t intervals = 0, bins = MAX_DIGITS / SETS / ((a->nranks + group - 1) / group);
     for (const trace_rank *rank = a->ranks; rank < a->ranks + a->nranks; rank++)
         intervals += rank->in_flight.n + 2 * rank->exposed.n + rank->waits.n;
     if (bins > MAX_BINS) bins = MAX_BINS;
     const uint64_t bin_ns = group > 1 || intervals > MAX_INTERVALS ? a->end_ns / bins + 1 : 0;
-    fprintf(to, "\"bin_ns\":%" PRIu64 ",\"digits\":\"%s\",\"rows\":[", bin_ns, digits);
+    json_write(json, "bin_ns:%" PRIu64 " digits:%s rows:[", bin_ns, digits);
     for (size_t first = 0; first < a->nranks; first += group) {
         const size_t nranks = a->nranks - first < group ? a->nranks - first : group;
-        for (int which = 0; which < SETS; which++) {
-            fputs(which ? "," : first ? ",\n[" : "\n[", to);
+        json_write(json, "\n[");
+        for (int which = 0; which < SETS; which++)
             if (bin_ns)
-                write_bins(&a->ranks[first], nranks, which, bins, bin_ns, to);
+                write_bins(&a->ranks[first], nranks, which, bins, bin_ns, json);
             else
-                write_intervals(&a->ranks[first], which, to);
-        }
-        fputc(']', to);
+                write_intervals(&a->ranks[first], which, json);
+        json_write(json, "]");
     }
-    fputc(']', to);
+    json_write(json, "]");
 }
 
 /* ---- Operations and spans */
@@ -132,35 +130,32 @@ static int by_name(const void *a, const void *b)
 }
 
 /* Events with one name share an object, as (owner, begin, length, bytes, failed). */
-static void write_events(const trace_job *job, size_t group, FILE *to)
+static void write_events(const trace_job *job, size_t group, json_writer *json)
 {
     size_t n = 0;
     uint64_t shortest_ns = 0;
     trace_use *events = group > 1 ? NULL : longest_events(job, &n, &shortest_ns);
     if (n) qsort(events, n, sizeof *events, by_name);
-    fprintf(to, "\"shortest_ns\":%" PRIu64 ",\"events\":[", shortest_ns);
+    json_write(json, "\nshortest_ns:%" PRIu64 " events:[", shortest_ns);
     for (size_t i = 0; i < n; i++) {
         const hk_tool_event *e = events[i].event;
-        const bool opens = !i || by_name(&events[i - 1], &events[i]);
-        if (opens) {
-            fprintf(to, "%s\n{\"op\":\"%s\",\"name\":", i ? "]}," : "",
-                    e->kind == HK_EVENT_SPAN ? "" : hki_op_name(e->op));
-            output_json(to, e->name);
-            fputs(",\"list\":[", to);
-        }
-        fprintf(to, "%s%u,%" PRIu64 ",%" PRIu64 ",%" PRIu64 ",%d", opens ? "" : ",",
-                job->files[events[i].file].owner, e->begin_ns, duration_ns(e), e->bytes,
-                e->status != 0);
+        if (!i || by_name(&events[i - 1], &events[i]))
+            json_write(json, "\n{op:%s name:%s list:[",
+                       e->kind == HK_EVENT_SPAN ? "" : hki_op_name(e->op), e->name);
+        json_write(json, "%u %" PRIu64 " %" PRIu64 " %" PRIu64 " %d",
+                   job->files[events[i].file].owner, e->begin_ns, duration_ns(e), e->bytes,
+                   e->status != 0);
+        if (i + 1 == n || by_name(&events[i], &events[i + 1])) json_write(json, "]}");
     }
-    fputs(n ? "]}]" : "]", to);
+    json_write(json, "]");
     free(events);
 }
 
-void trace_write_timeline(const trace_job *job, const trace_analysis *a, size_t group, FILE *to)
+void trace_write_timeline(const trace_job *job, const trace_analysis *a, size_t group,
+                          json_writer *json)
 {
-    fputc('{', to);
-    write_rows(a, group, to);
-    fputs(",\n", to);
-    write_events(job, group, to);
-    fputc('}', to);
+    json_write(json, "\ntimeline:{");
+    write_rows(a, group, json);
+    write_events(job, group, json);
+    json_write(json, "}");
 }

@@ -1,7 +1,6 @@
 /* SPDX-License-Identifier: Apache-2.0 */
 #include "why/job_events.h"
 
-#include "common/output.h"
 #include "diag/job_log.h"
 #include "why/lines.h"
 
@@ -87,17 +86,14 @@ void job_events_print(const cause *c, size_t least, FILE *to)
     free(events);
 }
 
-void job_events_json(const cause *c, FILE *to)
+void job_events_json(const cause *c, json_writer *json)
 {
     size_t n;
     hk_flight_event *events = merge_events(c, &n);
-    fputc('[', to);
-    for (const hk_flight_event *e = events; e < events + n; e++) {
-        fprintf(to, "%s{\"time\": %.3f, \"event\": \"%s\", \"text\": ", e > events ? ", " : "",
-                (double)e->unix_ns / 1e9, kind_names[e->kind]);
-        output_json(to, e->text);
-        fputc('}', to);
-    }
-    fputc(']', to);
+    json_write(json, "history:[");
+    for (const hk_flight_event *e = events; e < events + n; e++)
+        json_write(json, "{time:%.3f event:%s text:%s}", (double)e->unix_ns / 1e9,
+                   kind_names[e->kind], e->text);
+    json_write(json, "]");
     free(events);
 }

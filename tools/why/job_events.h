@@ -3,9 +3,8 @@
 #ifndef HOCKET_JOB_EVENTS_H
 #define HOCKET_JOB_EVENTS_H
 
+#include "common/output.h"
 #include "why/cause.h"
-
-#include <stdio.h>
 
 typedef enum job_state {
     JOB_STARTING,
@@ -22,7 +21,7 @@ job_state job_state_of(const cause *);
 
 /* Prints the events, unless there are fewer than `least`. */
 void job_events_print(const cause *, size_t least, FILE *to);
-/* Writes them as a JSON array. */
-void job_events_json(const cause *, FILE *to);
+/* Writes them as the member "history". */
+void job_events_json(const cause *, json_writer *);
 
 #endif

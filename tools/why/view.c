@@ -329,132 +329,105 @@ void view_startup(const cause *c, size_t rows, FILE *to)
     }
 }
 
-static void json_text(FILE *to, const char *key, const char *text)
+static const char *or_null(const char *text) { return text && *text ? text : NULL; }
+
+static void json_number(json_writer *json, const char *key, double value)
 {
-    fprintf(to, ", \"%s\": ", key);
-    if (text && *text)
-        output_json(to, text);
-    else
-        fputs("null", to);
+    json_write(json, value < 0 ? "%s:null" : "%s:%.10g", key, value);
 }
 
-static void json_number(FILE *to, const char *key, double value)
-{
-    fprintf(to, value < 0 ? ", \"%s\": null" : ", \"%s\": %.10g", key, value);
-}
-
-static void json_links(const hk_flight *f, FILE *to)
+static void json_links(const hk_flight *f, json_writer *json)
 {
     size_t n = 0;
     for (size_t i = 0; f && i < HK_FLIGHT_OWN_PATHS; i++) {
         const hk_flight_path *p = &f->history.paths[i];
         if (!p->rtt_us) continue;
-        fputs(n++ ? ", {\"host\": " : ", \"links\": [{\"host\": ", to);
-        output_json(to, p->to.host);
-        json_number(to, "round_trip_seconds", p->rtt_us / 1e6);
-        json_number(to, "retransmissions", p->retransmissions);
-        json_number(to, "delivered_bytes_per_second", (double)p->delivery_rate);
-        json_number(to, "unacknowledged_bytes", p->unacknowledged_bytes);
-        fputc('}', to);
+        if (!n++) json_write(json, "links:[");
+        json_write(json, "{host:%s round_trip_seconds:%.10g retransmissions:%u", p->to.host,
+                   p->rtt_us / 1e6, p->retransmissions);
+        json_write(json, "delivered_bytes_per_second:%.10g unacknowledged_bytes:%u}",
+                   (double)p->delivery_rate, p->unacknowledged_bytes);
     }
-    if (n) fputc(']', to);
+    if (n) json_write(json, "]");
 }
 
 const char *const view_fault_names[HK_PATH_FAULTS] = {"", "slow", "lossy", "mtu", "silent"};
 
-static void json_network(const hk_path_verdict *v, FILE *to)
+static void json_network(const hk_path_verdict *v, json_writer *json)
 {
-    fprintf(to, ", \"network\": {\"fault\": \"%s\", \"hosts\": [", view_fault_names[v->fault]);
-    for (size_t i = 0; i < 2 && v->ends[i].machine; i++) {
-        if (i) fputs(", ", to);
-        output_json(to, v->ends[i].host);
-    }
-    for (size_t i = 0; i < v->sites; i++) {
-        fputs(i ? ", " : "], \"sites\": [", to);
-        output_json(to, hk_path_site_name(&v->ends[i]));
-    }
-    fputs("]}", to);
+    json_write(json, "network:{fault:%s hosts:[", view_fault_names[v->fault]);
+    for (size_t i = 0; i < 2 && v->ends[i].machine; i++)
+        json_write(json, "%s", v->ends[i].host);
+    for (size_t i = 0; i < v->sites; i++)
+        json_write(json, i ? "%s" : "] sites:[%s", hk_path_site_name(&v->ends[i]));
+    json_write(json, "]}");
 }
 
-static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls, FILE *to)
+static void json_rank(const cause *c, size_t index, uint64_t link, size_t calls, json_writer *json)
 {
     const flight_job *job = c->job;
     const flight_rank *r = &job->ranks[index];
     const view_row row = view_row_of(job, r, link);
-    fprintf(to, "\n{\"rank\": %u, \"pid\": %d", r->rank, r->pid);
-    json_text(to, "host", r->host);
-    json_text(to, "state", row.state);
-    json_text(to, "call", row.call);
-    json_text(to, "line", row.place.line);
-    json_text(to, "activity", row.place.activity);
-    json_text(to, "stack", row.place.is_past ? NULL : row.place.stack->frames);
-    json_number(to, "waits_for", row.peer ? (double)row.peer->rank : -1);
-    json_number(to, "waited_seconds", row.waited_s);
-    json_number(to, "idle_seconds", r->record ? (double)flight_rank_idle_ns(r) / 1e9 : -1);
-    json_number(to, "calls_per_second", row.rates.calls_per_s);
-    json_number(to, "bytes_per_second", row.rates.bytes_per_s);
-    json_number(to, "network_bytes_per_second", row.rates.sent_bytes_per_s);
+    json_write(json, "\n{rank:%u pid:%d host:%s state:%s call:%s", r->rank, r->pid,
+               or_null(r->host), row.state, or_null(row.call));
+    json_write(json, "line:%s activity:%s stack:%s", or_null(row.place.line),
+               or_null(row.place.activity),
+               row.place.is_past ? NULL : or_null(row.place.stack->frames));
+    json_number(json, "waits_for", row.peer ? (double)row.peer->rank : -1);
+    json_number(json, "waited_seconds", row.waited_s);
+    json_number(json, "idle_seconds", r->record ? (double)flight_rank_idle_ns(r) / 1e9 : -1);
+    json_number(json, "calls_per_second", row.rates.calls_per_s);
+    json_number(json, "bytes_per_second", row.rates.bytes_per_s);
+    json_number(json, "network_bytes_per_second", row.rates.sent_bytes_per_s);
     if (r->record && r->record->header.saved_bytes)
-        json_number(to, "saved_bytes_per_second", row.rates.saved_bytes_per_s);
-    json_number(to, "link_utilization", row.link_utilization);
-    json_number(to, "latency_seconds", row.rates.latency_s);
-    json_number(to, "computing", row.rates.computing);
-    if (row.rates.cpus >= 0) json_number(to, "cpus", row.rates.cpus);
-    json_links(r->record, to);
+        json_number(json, "saved_bytes_per_second", row.rates.saved_bytes_per_s);
+    json_number(json, "link_utilization", row.link_utilization);
+    json_number(json, "latency_seconds", row.rates.latency_s);
+    json_number(json, "computing", row.rates.computing);
+    if (row.rates.cpus >= 0) json_number(json, "cpus", row.rates.cpus);
+    json_links(r->record, json);
     const hk_flight_bootstrap *b = r->record ? &r->record->history.bootstrap : NULL;
-    if (b && *b->listens) json_text(to, "listens", b->listens);
-    if (b && *b->dials) json_text(to, "dials", b->dials);
-    if (b && *b->error) json_text(to, "bootstrap_error", b->error);
-    json_text(to, "record", r->path);
-    if (calls) fputs(", \"calls\": [", to);
+    if (b && *b->listens) json_write(json, "listens:%s", b->listens);
+    if (b && *b->dials) json_write(json, "dials:%s", b->dials);
+    if (b && *b->error) json_write(json, "bootstrap_error:%s", b->error);
+    json_write(json, calls ? "record:%s calls:[" : "record:%s", or_null(r->path));
     r = &c->latest->ranks[index];
-    const uint32_t first = r->record ? first_shown(r, calls) : 0;
-    for (uint32_t i = first; r->record && i < r->record->ncalls; i++) {
+    for (uint32_t i = r->record ? first_shown(r, calls) : 0; r->record && i < r->record->ncalls;
+         i++) {
         const hk_flight_call *call = &r->record->calls[i];
         char text[HK_TOOL_TEXT];
         hki_flight_call_text(&call->signature, call->seq, NULL, text);
         const hk_flight_site *site = hki_flight_call_site(r->record, call);
-        fprintf(to, "%s{\"communicator\": \"%08x\"", i > first ? ", " : "", call->comm);
-        json_text(to, "call", text);
-        if (site) json_text(to, "line", site->line);
-        json_text(to, "status", status_text(call));
-        fputc('}', to);
+        json_write(json, "{communicator:\"%08x\" call:%s", call->comm, or_null(text));
+        if (site) json_write(json, "line:%s", or_null(site->line));
+        json_write(json, "status:%s}", status_text(call));
     }
-    fputs(calls ? "]}" : "}", to);
+    json_write(json, calls ? "]}" : "}");
 }
 
 void view_json(const cause *c, uint64_t link, size_t calls, FILE *to)
 {
     const flight_job *job = c->job;
-    fprintf(to, "{\"job\": \"%s\", \"running\": %s, \"size\": %u", job->name,
-            job->has_processes ? "true" : "false", job->size);
-    json_text(to, "name", job->header->name);
-    json_text(to, "program", job->header->program);
-    json_text(to, "state", job_state_names[job_state_of(c)]);
-    json_number(to, "recoveries", job->log->events.recoveries);
-    json_text(to, "cause", cause_name(c->kind));
-    fputs(", \"culprits\": [", to);
-    const char *separator = "";
-    for (size_t i = 0; i < job->n; i++) {
-        if (!c->is_culprit[i]) continue;
-        fprintf(to, "%s%u", separator, job->ranks[i].rank);
-        separator = ", ";
-    }
-    fputc(']', to);
+    json_writer *json = &(json_writer){.to = to};
+    json_write(json, job->has_processes ? "{job:%s running:true" : "{job:%s running:false",
+               job->name);
+    json_write(json, "size:%u name:%s program:%s state:%s", job->size, or_null(job->header->name),
+               or_null(job->header->program), job_state_names[job_state_of(c)]);
+    json_write(json, "recoveries:%u cause:%s culprits:[", job->log->events.recoveries,
+               or_null(cause_name(c->kind)));
+    for (size_t i = 0; i < job->n; i++)
+        if (c->is_culprit[i]) json_write(json, "%u", job->ranks[i].rank);
     const flight_rank *straggler = find_straggler(c);
-    if (straggler) json_number(to, "straggler", straggler->rank);
-    fprintf(to, ", \"no_quorum\": %s", c->no_quorum ? "true" : "false");
-    if (c->network.fault) json_network(&c->network, to);
-    json_text(to, "summary", c->sentence);
-    json_text(to, "advice", c->advice);
-    json_text(to, "partial", c->partial);
-    json_text(to, "error", c->failure ? c->failure->text : NULL);
-    fputs(", \"history\": ", to);
-    job_events_json(c, to);
-    fputs(", \"ranks\": [", to);
-    for (size_t i = 0; i < job->n; i++) {
-        if (i) fputc(',', to);
-        json_rank(c, i, link, calls, to);
-    }
-    fputs("]}", to);
+    json_write(json, "]");
+    if (straggler) json_write(json, "straggler:%u", straggler->rank);
+    json_write(json, c->no_quorum ? "no_quorum:true" : "no_quorum:false");
+    if (c->network.fault) json_network(&c->network, json);
+    json_write(json, "summary:%s advice:%s partial:%s error:%s", or_null(c->sentence),
+               or_null(c->advice), or_null(c->partial),
+               c->failure ? or_null(c->failure->text) : NULL);
+    job_events_json(c, json);
+    json_write(json, "ranks:[");
+    for (size_t i = 0; i < job->n; i++)
+        json_rank(c, i, link, calls, json);
+    json_write(json, "]}");
 }
