@@ -14,21 +14,14 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define QUERY_TIMEOUT_US 1500000
 #define SHOWN_RANKS 64
 #define LEAST_EXCESS 0.05 /* of its time, that a straggler spends at a line beyond other ranks */
 
 static struct {
-    flight_selection selection;
     const char *output;
     uint64_t link;
     double duration_us;
 } given = {.duration_us = 10e6};
-
-static void take_argument(struct argp_state *state, char *text)
-{
-    flight_selection_add(&given.selection, state, text);
-}
 
 static void take_duration(struct argp_state *state, char *text)
 {
@@ -58,7 +51,7 @@ static const char doc[] =
 /* Returns NULL if there is none. */
 static flight_job *find_job(flight_jobs *jobs, const char *word)
 {
-    flight_jobs_load(jobs, given.selection.folders, given.selection.nfolders, true);
+    flight_selection_load(jobs);
     flight_job *found = NULL;
     for (flight_job *job = jobs->at; job < jobs->at + jobs->n; job++) {
         if (word && !flight_job_matches(job, word)) continue;
@@ -68,7 +61,7 @@ static flight_job *find_job(flight_jobs *jobs, const char *word)
                                              : job->updated_unix_ns > found->updated_unix_ns)))
             found = job;
     }
-    if (found) flight_job_query(found, HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
+    if (found) flight_selection_query(found);
     return found;
 }
 
@@ -161,16 +154,7 @@ static char *describe(const cause *c, const char *line, bool has_trace)
     if (!to) tool_fail(TOOL_USAGE, "out of memory");
     if (*line) output_line(to, "%s", line);
     if (has_trace) output_line(to, "%s", c->sentence);
-    if (*c->advice && c->finding != FOUND_NOTHING) output_line(to, "%s", c->advice);
-    if (c->is_partial) output_line(to, "This answer is partial: %s.", c->partial);
-    if (c->failure) output_line(to, "First error: %s", c->failure->text);
-    if (c->kind != CAUSE_NONE) lines_print(c, true, to);
-    lines_print_stacks(c, true, to);
-    job_events_print(c, 1, to);
-    fputc('\n', to);
-    output_line(to, "%s", view_title(c->job, (char[2 * HK_TOOL_TEXT]){0}));
-    if (*c->job->log->sites) output_line(to, "Sites: %s", c->job->log->sites);
-    if (!c->job->is_finished) view_ranks(c, &(view_table){.rows = SHOWN_RANKS}, to);
+    view_details(c, VIEW_PAGE, true, SHOWN_RANKS, to);
     print_setups(c->job, to);
     fclose(to);
     return text;
@@ -203,18 +187,14 @@ static int write_page(const cause *c, const trace_job *trace, const trace_analys
 
 static int run(int argc, char **argv)
 {
-    tool_syntax syntax = {.options = options,
-                          .argument = take_argument,
-                          .args_doc = "[JOB|DIR...]",
-                          .doc = doc};
-    tool_parse_syntax(&syntax, argc, argv, 0);
+    const char *word = flight_selection_parse(options, doc, argc, argv);
     static flight_jobs before, after;
     static trace_job trace;
     static trace_analysis analysis;
     static cause c;
     char line[CAUSE_TEXT] = "";
-    flight_job *job = find_job(&before, given.selection.job);
-    if (!job) flight_selection_fail(&given.selection, &before);
+    flight_job *job = find_job(&before, word);
+    if (!job) flight_selection_fail(&before);
     if (job->running && *job->log->versions) {
         record_trace(job, &trace, &analysis, line);
         job = find_job(&after, job->name) ?: job;

@@ -11,14 +11,13 @@
 
 #include "why/job.h"
 
-typedef struct flight_selection {
-    const char *job; /* may be NULL */
-    char **folders;
-    size_t nfolders;
-} flight_selection;
-
-void flight_selection_add(flight_selection *, struct argp_state *, char *text);
+/* Parses a command line with these arguments. Returns JOB, or NULL. */
+const char *flight_selection_parse(const tool_option *, const char *doc, int argc, char **argv);
+/* Reads the jobs of each DIR, or of the recorder's folders. */
+void flight_selection_load(flight_jobs *);
+/* Fetches the records of a selected job's ranks on other hosts. */
+void flight_selection_query(flight_job *);
 /* Says why none of the jobs was selected, and exits. */
-_Noreturn void flight_selection_fail(const flight_selection *, const flight_jobs *);
+_Noreturn void flight_selection_fail(const flight_jobs *);
 
 #endif

@@ -12,6 +12,7 @@
 #include <time.h>
 
 #define HOST_COLUMNS 20
+#define SHOWN_STARTING 4
 
 static const char *state_name(const flight_job *job, const flight_rank *r, bool waits)
 {
@@ -327,6 +328,46 @@ void view_startup(const cause *c, size_t rows, FILE *to)
         if (*facts && !shown++) fputs("\nStart-up:\n", to);
         if (*facts) output_line(to, "  rank %u: %s", r->rank, facts);
     }
+}
+
+/* Returns whether the sentence says what the first error does. */
+static bool explains_error(const cause *c)
+{
+    if (c->interrupt_ns) /* ranks end on the signal one after another */
+        return c->failure->status == HK_PEER_LEFT || c->failure->status == HK_PEER_LOST;
+    if (c->finding == FOUND_UNKNOWN_DIFFERENCE) return false;
+    if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return true;
+    const flight_rank *r = flight_job_find(c->job, c->failure->culprit.token);
+    return r && c->is_culprit[r - c->job->ranks] &&
+           (c->kind == CAUSE_DIED || c->kind == CAUSE_STOPPED || c->kind == CAUSE_LATE);
+}
+
+static void print_error(const cause *c, FILE *to)
+{
+    const hk_flight_failure *f = c->failure;
+    fputc('\n', to);
+    if (f->comm == (uint32_t)(c->job->header->job >> 32) || flight_group_name(c->job, f->comm))
+        output_line(to, "First error%s: %s", c->interrupt_ns ? ", after the signal" : "", f->text);
+    else
+        output_line(to, "First error, with the ranks of communicator %08x: %s", f->comm, f->text);
+}
+
+void view_details(const cause *c, view_detail detail, bool has_title, size_t rows, FILE *to)
+{
+    const bool all = detail != VIEW_BRIEF, is_page = detail == VIEW_PAGE;
+    if (*c->advice && !(is_page && c->finding == FOUND_NOTHING)) output_line(to, "%s", c->advice);
+    if (detail == VIEW_VERBOSE ? *c->partial != 0 : c->is_partial)
+        output_line(to, "This answer is partial: %s.", c->partial);
+    if (is_page && c->failure) output_line(to, "First error: %s", c->failure->text);
+    if (!is_page) view_startup(c, all ? SIZE_MAX : SHOWN_STARTING, to);
+    if (!is_page || c->kind != CAUSE_NONE) lines_print(c, all, to);
+    if (!is_page && c->failure && (all || !explains_error(c))) print_error(c, to);
+    lines_print_stacks(c, all, to);
+    job_events_print(c, all ? 1 : 2, to);
+    fputc('\n', to);
+    if (has_title) output_line(to, "%s", view_title(c->job, (char[2 * HK_TOOL_TEXT]){0}));
+    if (is_page && *c->job->log->sites) output_line(to, "Sites: %s", c->job->log->sites);
+    if (!c->job->is_finished) view_ranks(c, &(view_table){.rows = rows}, to);
 }
 
 static const char *or_null(const char *text) { return text && *text ? text : NULL; }

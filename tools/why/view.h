@@ -42,6 +42,9 @@ typedef struct view_table {
 void view_ranks(const cause *, const view_table *, FILE *to);
 /* Prints the addresses and errors of at most `rows` ranks whose start-up has not succeeded. */
 void view_startup(const cause *, size_t rows, FILE *to);
+typedef enum view_detail { VIEW_BRIEF, VIEW_VERBOSE, VIEW_PAGE } view_detail;
+/* Prints what follows the sentence, from the advice to a table of at most `rows` ranks. */
+void view_details(const cause *, view_detail, bool has_title, size_t rows, FILE *to);
 /* Prints the rank's last calls. */
 void view_calls(const flight_job *, const flight_rank *, size_t calls, FILE *to);
 /* Writes the job as a JSON object, with at most `calls` calls per rank. */

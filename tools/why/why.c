@@ -4,29 +4,21 @@
 
 #include "common/output.h"
 #include "why/job_events.h"
-#include "why/lines.h"
 #include "why/selection.h"
 
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#define QUERY_TIMEOUT_US 1500000 /* long enough to tell a busy rank from a stopped one */
 #define RECENT_S 600
 #define SHOWN_RANKS 16
 #define SHOWN_CALLS 5
-#define SHOWN_STARTING 4
 
 static struct {
-    flight_selection selection;
+    const char *job; /* may be NULL */
     bool json, list, verbose;
     int calls;
 } given = {.calls = -1};
-
-static void take_argument(struct argp_state *state, char *text)
-{
-    flight_selection_add(&given.selection, state, text);
-}
 
 static const tool_option options[] = {
     {"list", NULL, 1, "list the running and ended jobs that have records", .flag = &given.list},
@@ -70,46 +62,13 @@ static bool print_sentence(const cause *c, size_t shown_jobs, size_t all_jobs)
     return is_named;
 }
 
-/* Returns whether the sentence says what the first error does. */
-static bool explains_error(const cause *c)
-{
-    if (c->interrupt_ns) /* ranks end on the signal one after another */
-        return c->failure->status == HK_PEER_LEFT || c->failure->status == HK_PEER_LOST;
-    if (c->finding == FOUND_UNKNOWN_DIFFERENCE) return false;
-    if (c->kind == CAUSE_DIFFERENT_CALL || c->kind == CAUSE_MISSING_CALL) return true;
-    const flight_rank *r = flight_job_find(c->job, c->failure->culprit.token);
-    return r && c->is_culprit[r - c->job->ranks] &&
-           (c->kind == CAUSE_DIED || c->kind == CAUSE_STOPPED || c->kind == CAUSE_LATE);
-}
-
-static void print_error(const cause *c)
-{
-    const hk_flight_failure *f = c->failure;
-    putchar('\n');
-    if (f->comm == (uint32_t)(c->job->header->job >> 32) || flight_group_name(c->job, f->comm))
-        output_line(stdout, "First error%s: %s", c->interrupt_ns ? ", after the signal" : "",
-                    f->text);
-    else
-        output_line(stdout, "First error, with the ranks of communicator %08x: %s", f->comm,
-                    f->text);
-}
-
 static void print_details(const cause *c, bool is_named)
 {
     const flight_job *job = c->job;
     const bool all = given.verbose;
     if (job->is_finished) return job_events_print(c, 1, stdout);
-    if (*c->advice) output_line(stdout, "%s", c->advice);
-    if (all ? *c->partial != 0 : c->is_partial)
-        output_line(stdout, "This answer is partial: %s.", c->partial);
-    view_startup(c, all ? SIZE_MAX : SHOWN_STARTING, stdout);
-    lines_print(c, all, stdout);
-    if (c->failure && (all || !explains_error(c))) print_error(c);
-    lines_print_stacks(c, all, stdout);
-    job_events_print(c, all ? 1 : 2, stdout);
-    putchar('\n');
-    if (all || !is_named) output_line(stdout, "%s", view_title(job, (char[2 * HK_TOOL_TEXT]){0}));
-    view_ranks(c, &(view_table){.rows = all || given.calls >= 0 ? SIZE_MAX : SHOWN_RANKS}, stdout);
+    const size_t rows = all || given.calls >= 0 ? SIZE_MAX : SHOWN_RANKS;
+    view_details(c, all ? VIEW_VERBOSE : VIEW_BRIEF, all || !is_named, rows, stdout);
     for (size_t i = 0, shown = 0; i < job->n; i++) {
         if (given.calls >= 0)
             view_calls(c->latest, &c->latest->ranks[i], (size_t)given.calls, stdout);
@@ -124,7 +83,7 @@ static void print_details(const cause *c, bool is_named)
 static bool is_selected(const flight_jobs *jobs, size_t i, bool found_cause)
 {
     const flight_job *job = &jobs->at[i];
-    if (given.selection.job) return flight_job_matches(job, given.selection.job);
+    if (given.job) return flight_job_matches(job, given.job);
     if (job->is_finished && !given.list) /* if it is the last to end, of all jobs */
         return !job->is_helper &&
                (!i || (!jobs->at[i - 1].is_finished && !jobs->at->has_processes &&
@@ -159,7 +118,7 @@ static void print_cause(const cause *c, int order, bool is_first, size_t shown_j
     } else {
         if (!is_first) putchar('\n');
         const bool is_named = print_sentence(c, shown_jobs, all_jobs);
-        if (order == EARLIER && !given.selection.job && given.calls < 0)
+        if (order == EARLIER && !given.job && given.calls < 0)
             printf("`hocket why %s` has the details of this earlier job.\n", c->job->name);
         else
             print_details(c, is_named);
@@ -168,13 +127,9 @@ static void print_cause(const cause *c, int order, bool is_first, size_t shown_j
 
 static int run(int argc, char **argv)
 {
-    tool_syntax syntax = {.options = options,
-                          .argument = take_argument,
-                          .args_doc = "[JOB|DIR...]",
-                          .doc = doc};
-    tool_parse_syntax(&syntax, argc, argv, 0);
+    given.job = flight_selection_parse(options, doc, argc, argv);
     static flight_jobs jobs;
-    flight_jobs_load(&jobs, given.selection.folders, given.selection.nfolders, true);
+    flight_selection_load(&jobs);
     static cause *causes;
     causes = tool_alloc(jobs.n * sizeof *causes);
     cause *c;
@@ -186,26 +141,24 @@ static int run(int argc, char **argv)
             omitted += !jobs.at[i].is_helper && !jobs.at[i].is_finished;
             continue;
         }
-        flight_job_query(&jobs.at[i], HK_FLIGHT_CALLS, QUERY_TIMEOUT_US);
+        flight_selection_query(&jobs.at[i]);
         cause_find(&causes[n], &jobs.at[i]);
         if (!given.list) loader_workers_advise(&causes[n]);
         found_cause |= causes[n].kind != CAUSE_NONE;
-        if (jobs.at[i].is_helper && causes[n].kind == CAUSE_NONE && !given.list &&
-            !given.selection.job)
+        if (jobs.at[i].is_helper && causes[n].kind == CAUSE_NONE && !given.list && !given.job)
             cause_free(&causes[n]);
         else
             n++;
     }
-    if (!n) flight_selection_fail(&given.selection, &jobs);
+    if (!n) flight_selection_fail(&jobs);
     if (given.json) fputs("{\"jobs\": [", stdout);
     size_t printed = 0;
     for (int order = 0; order < ORDERS; order++)
         for (c = causes; c < causes + n; c++)
             if (order_of(c, causes, n) == order)
-                print_cause(c, order, !printed++, n,
-                            given.selection.job ? jobs.n - finished : n + omitted);
+                print_cause(c, order, !printed++, n, given.job ? jobs.n - finished : n + omitted);
     if (given.json) puts("]}");
-    if (!given.json && !given.selection.job && omitted)
+    if (!given.json && !given.job && omitted)
         printf("\n`hocket why --list` shows %zu more job%s.\n", omitted,
                omitted == 1 ? " that has ended" : "s that have ended");
     fflush(stdout);
@@ -216,7 +169,6 @@ static int run(int argc, char **argv)
         cause_free(c);
     free(causes);
     flight_jobs_free(&jobs);
-    free(given.selection.folders);
     return TOOL_OK;
 }
 
