@@ -102,6 +102,21 @@ static void version_text(const hki_handshake_hello *h, char text[40])
              h->version % 100, h->wire);
 }
 
+/* These write the two values of a setting, and return its name. */
+static const char *names(const char *setting, const char *x, const char *y, char a[40], char b[40])
+{
+    snprintf(a, 40, "%s", x);
+    snprintf(b, 40, "%s", y);
+    return setting;
+}
+
+static const char *numbers(const char *setting, uint64_t x, uint64_t y, char a[40], char b[40])
+{
+    snprintf(a, 40, "%llu", (unsigned long long)x);
+    snprintf(b, 40, "%llu", (unsigned long long)y);
+    return setting;
+}
+
 /* The first setting in which y differs from x, and both values; NULL: none. */
 static const char *difference(const hki_handshake_hello *x, const hki_handshake_hello *y,
                               char a[40], char b[40])
@@ -116,41 +131,21 @@ static const char *difference(const hki_handshake_hello *x, const hki_handshake_
         snprintf(b, 40, "'%.30s'", y->forced);
         return "HOCKET_ALGO";
     }
-    if (x->transport != y->transport) {
-        snprintf(a, 40, "%s", transport_name(x->transport));
-        snprintf(b, 40, "%s", transport_name(y->transport));
-        return "transport";
-    }
-    if (x->strict != y->strict) {
-        snprintf(a, 40, "%s", determinism_name(x->strict));
-        snprintf(b, 40, "%s", determinism_name(y->strict));
-        return "determinism";
-    }
-    if (x->slot_bytes != y->slot_bytes) {
-        snprintf(a, 40, "%llu", (unsigned long long)x->slot_bytes);
-        snprintf(b, 40, "%llu", (unsigned long long)y->slot_bytes);
-        return "HOCKET_SLOT_BYTES";
-    }
-    if (x->eager_limit != y->eager_limit) {
-        snprintf(a, 40, "%u", x->eager_limit);
-        snprintf(b, 40, "%u", y->eager_limit);
-        return "HOCKET_EAGER_LIMIT";
-    }
-    if (x->device_pool_log2 != y->device_pool_log2) {
-        snprintf(a, 40, "%llu", 1ull << x->device_pool_log2 % 64);
-        snprintf(b, 40, "%llu", 1ull << y->device_pool_log2 % 64);
-        return "HOCKET_DEVICE_POOL";
-    }
-    if (x->security != y->security) {
-        snprintf(a, 40, "%s", hki_security_name(x->security));
-        snprintf(b, 40, "%s", hki_security_name(y->security));
-        return "HOCKET_SECURITY";
-    }
-    if (x->slots != y->slots) {
-        snprintf(a, 40, "%u", x->slots);
-        snprintf(b, 40, "%u", y->slots);
-        return "HOCKET_SLOTS";
-    }
+    if (x->transport != y->transport)
+        return names("transport", transport_name(x->transport), transport_name(y->transport), a, b);
+    if (x->strict != y->strict)
+        return names("determinism", determinism_name(x->strict), determinism_name(y->strict), a, b);
+    if (x->slot_bytes != y->slot_bytes)
+        return numbers("HOCKET_SLOT_BYTES", x->slot_bytes, y->slot_bytes, a, b);
+    if (x->eager_limit != y->eager_limit)
+        return numbers("HOCKET_EAGER_LIMIT", x->eager_limit, y->eager_limit, a, b);
+    if (x->device_pool_log2 != y->device_pool_log2)
+        return numbers("HOCKET_DEVICE_POOL", 1ull << x->device_pool_log2 % 64,
+                       1ull << y->device_pool_log2 % 64, a, b);
+    if (x->security != y->security)
+        return names("HOCKET_SECURITY", hki_security_name(x->security),
+                     hki_security_name(y->security), a, b);
+    if (x->slots != y->slots) return numbers("HOCKET_SLOTS", x->slots, y->slots, a, b);
     return NULL;
 }
 
