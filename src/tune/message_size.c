@@ -58,8 +58,8 @@ size_t hki_message_bytes(const hki_call *c, uint32_t link, size_t slot_bytes)
     const bool chains = c->op == HKI_BROADCAST || c->op == HKI_REDUCE || hki_op_scans(c->op);
     if (chains && c->layout && c->layout->hosts > 1 && c->ranks > 2)
         bytes = suits_chains(c, bytes ? bytes : slot_bytes);
-    if (hki_sites_of(c) && (c->op == HKI_BROADCAST || c->op == HKI_REDUCE ||
-                            (HKI_OP_BIT(c->op) & HKI_SITE_OPS)))
+    if (hki_sites_of(c) &&
+        (c->op == HKI_BROADCAST || c->op == HKI_REDUCE || (HKI_OP_BIT(c->op) & HKI_SITE_OPS)))
         bytes = suits_sites(c, link, bytes ? bytes : slot_bytes);
     if (!bytes) return slot_bytes;
     /* An encoded message may stand for more elements. But where hosts have several ranks, these

@@ -91,8 +91,8 @@ static size_t write_argument(FILE *to, const char *format, va_list *args)
         fputs(text ? "\"" : "null", to);
         if (text) output_text(to, text, HKI_JSON);
         if (text) fputc('"', to);
-    } else if (strchr("fg", format[last])) {
-        fprintf(to, spec, va_arg(*args, double)); // NOLINT(bugprone-branch-clone): types differ
+    } else if (strchr("fg", format[last])) { // NOLINT(bugprone-branch-clone): the types differ
+        fprintf(to, spec, va_arg(*args, double));
     } else if (strpbrk(spec, "lz")) {
         fprintf(to, spec, va_arg(*args, uint64_t));
     } else {
