@@ -5,15 +5,6 @@
 
 #include <hocket/unstable/routes.h>
 
-HK_API uint32_t hk_tool_site_of(hk_comm *comm, int rank, hk_tool_site *site)
-{
-    const hki_layout *l = comm->layout;
-    if (!l->sites || (uint32_t)rank >= l->ranks) return 0;
-    *site = (hk_tool_site){l->sites->host[l->host[rank]], l->declares_sites, ""};
-    snprintf(site->name, sizeof site->name, "%s", comm->routes.peers[rank]->site_name);
-    return l->sites->hosts;
-}
-
 HK_API void hk_tool_routes_read(hk_comm *comm, hk_tool_routes *out)
 {
     const hki_routes *routes = &comm->routes;

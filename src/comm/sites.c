@@ -236,3 +236,12 @@ hk_status hki_sites_find(hk_comm *comm, hki_handshake *h, hki_link_report *all,
                                        (*comm->routes.peers[0]->site_name || !is_one_site(comm));
     return status;
 }
+
+uint32_t hki_site_of(hk_comm *comm, int rank, hki_site *site)
+{
+    const hki_layout *l = comm->layout;
+    if (!l->sites || (uint32_t)rank >= l->ranks) return 0;
+    *site = (hki_site){l->sites->host[l->host[rank]], l->declares_sites, ""};
+    snprintf(site->name, sizeof site->name, "%s", comm->routes.peers[rank]->site_name);
+    return l->sites->hosts;
+}

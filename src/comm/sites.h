@@ -32,4 +32,13 @@ uint32_t hki_site_flags(const hki_settings *);
 hk_status hki_sites_find(hk_comm *, hki_handshake *, hki_link_report *all,
                          char text[HKI_LINKS_TEXT]);
 
+typedef struct hki_site {
+    uint32_t number; /* in the order that the algorithms use */
+    int is_declared; /* by HOCKET_SITE */
+    char name[64];   /* "": only round trips show it */
+} hki_site;
+/* Fills the site of a rank, and returns how many sites there are. Returns 0 if there is one, or one
+ * for each host, or no such rank. */
+HKI_EXPORT uint32_t hki_site_of(hk_comm *, int rank, hki_site *);
+
 #endif

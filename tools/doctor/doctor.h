@@ -10,6 +10,8 @@
 #include "common/tool.h"
 #include "os/network.h"
 
+#include "comm/sites.h"
+
 #include <hocket/unstable/routes.h>
 #include <hocket/unstable/flight_path.h>
 
@@ -85,7 +87,7 @@ typedef struct doctor_host {
 } doctor_host;
 
 typedef struct doctor_site {
-    hk_tool_site id;
+    hki_site id;
     uint32_t hosts;
     double mb_per_s;        /* from its hosts to those of the other sites; 0: not measured */
     uint32_t round_trip_us; /* to the next site */

@@ -37,12 +37,12 @@ typedef struct uplink_probe {
 
 bool doctor_read_sites(doctor_job *job, hk_comm *comm)
 {
-    hk_tool_site id;
-    const uint32_t sites = hk_tool_site_of(comm, 0, &id);
+    hki_site id;
+    const uint32_t sites = hki_site_of(comm, 0, &id);
     if (!sites || job->nsites) return sites > 0;
     job->nsites = sites;
     for (doctor_host *host = job->hosts; host < job->hosts + job->nhosts; host++) {
-        hk_tool_site_of(comm, (int)host->leader, &id);
+        hki_site_of(comm, (int)host->leader, &id);
         host->site = id.number;
         job->sites[id.number].id = id;
         job->sites[id.number].hosts++;

@@ -8,7 +8,7 @@
 #include "common/input.h"
 #include "common/rdma.h"
 
-#include <hocket/unstable/routes.h>
+#include "comm/sites.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -126,10 +126,10 @@ static void add_own_site(topo_node *root)
 /* Returns whether the job has sites. */
 static bool add_sites(topo_node *root, hk_comm *comm)
 {
-    hk_tool_site site;
-    const uint32_t sites = hk_tool_site_of(comm, 0, &site);
+    hki_site site;
+    const uint32_t sites = hki_site_of(comm, 0, &site);
     for (uint32_t s = 0; s < sites; s++)
-        for (int r = 0; hk_tool_site_of(comm, r, &site); r++) {
+        for (int r = 0; hki_site_of(comm, r, &site); r++) {
             if (site.number != s) continue;
             topo_node node = {.kind = HOST, .number = (int)s};
             if (!*site.name) snprintf(site.name, sizeof site.name, "%u", s);

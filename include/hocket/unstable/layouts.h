@@ -4,6 +4,7 @@
 #define HOCKET_UNSTABLE_LAYOUTS_H
 
 #include <hocket/hocket.h>
+#include <hocket/unstable/routes.h>
 
 #ifdef __cplusplus
 extern "C" {
@@ -34,6 +35,42 @@ typedef struct hk_tool_options {
      * has no gaps. It is copied unless the ranks find that they have the same strides. */
     const hk_tool_strides *permutation;
 } hk_tool_options;
+
+/* Returns whether a list of so many blocks and bytes is better used in place than staged. */
+HK_API int hk_tool_should_scatter(size_t blocks, size_t bytes);
+
+typedef struct hk_tool_axis {
+    size_t stride_bytes, last; /* the highest index */
+} hk_tool_axis;
+
+/* Returns whether two arrays that are not empty have a byte in common. One without gaps needs no
+ * axes. The answer is exact, because waiting for an interleaved view could deadlock. */
+HK_API int hk_tool_share_byte(uintptr_t a_begin, uintptr_t a_end, const hk_tool_axis *a_axes,
+                              size_t a_count, uintptr_t b_begin, uintptr_t b_end,
+                              const hk_tool_axis *b_axes, size_t b_count);
+
+/* The addresses of a tensor that is not empty. The next two functions reorder these. */
+typedef struct hk_tool_extent {
+    uintptr_t begin, end;
+    size_t index; /* among a call's outputs, followed by its inputs */
+} hk_tool_extent;
+
+/* Returns whether no output overlaps another extent. */
+HK_API int hk_tool_are_separate(hk_tool_extent *, size_t count, size_t outputs);
+/* Output i belongs to input i % inputs. Finds those that a chain of overlapping extents links to
+ * another input, or to its output. Copies them to the front, and returns their number. */
+HK_API size_t hk_tool_find_aliases(hk_tool_extent *, size_t count, size_t outputs, size_t inputs);
+
+typedef struct hk_tool_packing {
+    size_t bytes, type; /* any number that stands for the element type */
+    size_t call;        /* the result: collectives count from 0, in the order of their tensors */
+} hk_tool_packing;
+
+/* Divides the tensors of a coalesced call into collectives. The small ones of a type share one,
+ * unless they are empty. The whole vector of a tensor has `copies` times its size. Returns a tag
+ * below the origin's bits: 0 if none share, else a hash of the sizes, for the ranks to compare. */
+HK_API int hk_tool_plan_packing(hk_tool_packing *, size_t count, size_t copies,
+                                const hk_tool_routes *, int ranks, int sums);
 
 /* Returns a staging buffer, aligned to 64 bytes, or NULL. Large ones of recurring sizes are reused
  * until the last communicator ends. Any thread may call these. */

@@ -21,15 +21,6 @@ typedef struct hk_tool_routes {
 } hk_tool_routes;
 HK_API void hk_tool_routes_read(hk_comm *, hk_tool_routes *);
 
-typedef struct hk_tool_site {
-    uint32_t number; /* in the order that the algorithms use */
-    int is_declared; /* by HOCKET_SITE */
-    char name[64];   /* "": only round trips show it */
-} hk_tool_site;
-/* Fills the site of a rank, and returns how many sites there are. Returns 0 if there is one, or one
- * for each host, or no such rank. */
-HK_API uint32_t hk_tool_site_of(hk_comm *, int rank, hk_tool_site *);
-
 #ifdef __cplusplus
 }
 #endif

@@ -5,8 +5,7 @@
 #include "bootstrap/rendezvous.h"
 #include "comm/lifecycle.h"
 #include "comm/link_model.h"
-
-#include <hocket/unstable/routes.h>
+#include "comm/sites.h"
 
 /* Works as hk_id_create, but opens no port: all ranks must be in this network namespace. */
 static hk_status id_create_local(hk_id *id)
@@ -57,8 +56,8 @@ static int host_of(hk_comm *comm, int rank)
 /* Returns the number of the site that a rank has declared, or 0. */
 static uint32_t declared_site(hk_comm *comm, int rank)
 {
-    hk_tool_site site;
-    return hk_tool_site_of(comm, rank, &site) && site.is_declared ? site.number : 0;
+    hki_site site;
+    return hki_site_of(comm, rank, &site) && site.is_declared ? site.number : 0;
 }
 
 /* Returns what a rank has passed to hki_comm_set_bootstrap_flags, or 0 if there is no such rank. */

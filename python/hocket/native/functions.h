@@ -45,6 +45,7 @@ typedef struct hki_py_function {
 #define N4 (a[4].integer)
 #define N5 (a[5].integer)
 #define N6 (a[6].integer)
+#define N7 (a[7].integer)
 #define F0 (a[0].real)
 #define O0 ((PyObject *)P0)
 #define O3 ((PyObject *)P3)

@@ -104,6 +104,11 @@ static void print_on_success(const char *line)
     X(VOID, hk_tool_routes_read, P0, P1)                                                           \
     X(INT, hk_tool_release_memory, P0, P1, N2, N3)                                                 \
     X(VOID, hk_tool_request_holds_back, P0)                                                        \
+    X(INT, hk_tool_share_byte, N0, N1, P2, N3, N4, N5, P6, N7)                                     \
+    X(INT, hk_tool_are_separate, P0, N1, N2)                                                       \
+    X(INT, hk_tool_find_aliases, P0, N1, N2, N3)                                                   \
+    X(INT, hk_tool_should_scatter, N0, N1)                                                         \
+    X(INT, hk_tool_plan_packing, P0, N1, N2, P3, N4, N5)                                           \
     X(INT, hk_tool_staging_alloc, N0)                                                              \
     X(VOID, hk_tool_staging_free, P0)                                                              \
     X(TEXT, hk_tool_mismatch_lines, P0)                                                            \

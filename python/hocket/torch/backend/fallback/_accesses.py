@@ -10,17 +10,18 @@ import bisect
 import itertools
 import os
 import threading
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from array import array
+from collections import deque
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from torch import Tensor
 
 from .... import _threads
 from ...._handle import Handle
-from ...._library import WAIT_EXPIRED
+from ...._library import WAIT_EXPIRED, library
 from ...._request import SLICE_US, Request
-from ._layouts import Layout
+from ._layouts import Layout, address_of
 
 # The addresses where a tensor begins and ends. Unless it is contiguous, also the stride in bytes
 # and the highest index of each dimension. Plain tuples are much faster to create than named ones.
@@ -41,20 +42,9 @@ def extent_of(t: Tensor) -> Extent:
 
 
 def _share_byte(a: Extent, b: Extent) -> bool:
-    """Takes overlapping extents. See shares_byte_with in memory_access.hpp."""
-    total = (a[1] - a[0] - 1) + (b[1] - b[0] - 1)
-    terms = Counter({1: total})
-    for stride, last in (*a[2], *b[2]):
-        terms[stride] += last
-        terms[1] -= stride * last
-    return _has_sum(sorted(terms.items(), reverse=True), b[1] - 1 - a[0], total)
-
-
-def _has_sum(terms: Sequence[tuple[int, int]], wanted: int, most: int) -> bool:
-    stride, last = terms[0]
-    rest = most - stride * last
-    indices = range(max(0, -((rest - wanted) // stride)), min(last, wanted // stride) + 1)
-    return stride == 1 or any(_has_sum(terms[1:], wanted - i * stride, rest) for i in indices)
+    a_axes, b_axes = array("L", itertools.chain(*a[2])), array("L", itertools.chain(*b[2]))
+    views = *a[:2], address_of(a_axes), len(a[2]), *b[:2], address_of(b_axes), len(b[2])
+    return bool(library().hold.hk_tool_share_byte(*views))
 
 
 class Unfinished:
@@ -238,29 +228,23 @@ def report(tensors: Sequence[Tensor], is_write: bool, is_staged: bool) -> None:
     current.call.report(tensors, is_write, is_staged)
 
 
+def _extents(tensors: Sequence[Tensor]) -> array[int]:
+    """Returns the hk_tool_extent of each that is not empty."""
+    words: list[int] = []
+    for i, (begin, end, _) in enumerate(map(extent_of, tensors)):
+        if begin < end:
+            words += begin, end, i
+    return array("L", words)
+
+
 def are_separate(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> bool:
     """Returns whether no output shares memory with another tensor."""
-    written_end = used_end = 0
-    extents = ((*extent_of(t)[:2], i < len(outputs)) for i, t in enumerate((*outputs, *inputs)))
-    for first, end, is_output in sorted(extent for extent in extents if extent[0] < extent[1]):
-        if first < (used_end if is_output else written_end):
-            return False
-        used_end = max(used_end, end)
-        written_end = end if is_output else written_end
-    return True
+    words, hold = _extents([*outputs, *inputs]), library().hold
+    return bool(hold.hk_tool_are_separate(address_of(words), len(words) // 3, len(outputs)))
 
 
-def find_aliases(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> Iterator[int]:
-    """Yields the indices of the aliased outputs. See find_aliases in buffers.cpp."""
-    tensors = outputs if inputs is outputs else [*outputs, *inputs]
-    chains: list[list[int]] = []
-    reached = 0
-    extents = enumerate(map(extent_of, tensors))
-    for first, end, i in sorted((first, end, i) for i, (first, end, _) in extents if first < end):
-        if first >= reached:
-            chains.append([])
-        chains[-1].append(i)
-        reached = max(reached, end)
-    for chain in chains:
-        if len(chain) > 1 and len({i % len(inputs) for i in chain}) > 1:
-            yield from (i for i in chain if i < len(outputs))
+def find_aliases(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> list[int]:
+    """Returns the indices of the outputs that hk_tool_find_aliases finds, in order."""
+    words, hold = _extents(outputs if inputs is outputs else [*outputs, *inputs]), library().hold
+    found = hold.hk_tool_find_aliases(address_of(words), len(words) // 3, len(outputs), len(inputs))
+    return sorted(words[2 : 3 * found : 3])

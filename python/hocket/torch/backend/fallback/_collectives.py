@@ -353,9 +353,7 @@ class Collectives:
     def _plan(self, wholes: LT, what: str, copies: int = 1, sums: bool = False) -> Plan:
         for t in wholes:
             check(t, what)
-        routes = self._handle.routes()
-        spans_hosts = routes.sums_span_hosts if sums else routes.shared_ranks < self._size
-        plan = plan_packing(wholes, copies, spans_hosts)
+        plan = plan_packing(self._handle, wholes, copies, sums)
         if plan[1]:
             self._handle.error_suffixes[Mismatch.status] = _TAGS
         return plan

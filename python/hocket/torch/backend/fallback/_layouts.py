@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import ctypes
 import functools
+from array import array
 from typing import Any, NamedTuple
 
 import torch
@@ -42,6 +43,10 @@ class ToolOptions(Options):
     _fields_ = [(name, ctypes.c_void_p) for name in Layout._fields]
 
 
+def address_of(words: array[int]) -> int:
+    return words.buffer_info()[0]
+
+
 @functools.lru_cache(1024)
 def permutation(item_bytes: int, shape: tuple[int, ...], strides: tuple[int, ...]) -> Layout | None:
     """Returns None unless such a tensor is a permutation of a contiguous one."""
@@ -56,19 +61,13 @@ def permutation(item_bytes: int, shape: tuple[int, ...], strides: tuple[int, ...
 
 
 @functools.cache
-def _pool() -> Any:
+def _pooled_type() -> Any:
     """Returns the type of a buffer, which gives its memory back when it dies."""
-    alloc, free = library().hold.hk_tool_staging_alloc, library().hold.hk_tool_staging_free
+    free, address = library().hold.hk_tool_staging_free, ctypes.addressof
 
     class Buffer(ctypes.c_char * (1 << 48)):  # type: ignore[misc]
-        @classmethod
-        def allocate(cls, size: int) -> Any:
-            if not (address := alloc(size)):
-                raise MemoryError(f"hocket: no memory for a copy of {size} bytes")
-            return cls.from_address(address)
-
         def __del__(self) -> None:
-            free(self)
+            free(address(self))
 
     return Buffer
 
@@ -77,4 +76,6 @@ def staging(count: int, dtype: torch.dtype) -> Tensor:
     """Returns an uninitialized vector. A large one is from the library's pool."""
     if (size := count * dtype.itemsize) < _MIN_POOLED_BYTES:
         return torch.empty(count, dtype=dtype, device="cpu")
-    return torch.frombuffer(_pool().allocate(size), dtype=dtype, count=count)
+    if not (address := library().hold.hk_tool_staging_alloc(size)):
+        raise MemoryError(f"hocket: no memory for a copy of {size} bytes")
+    return torch.frombuffer(_pooled_type().from_address(address), dtype=dtype, count=count)

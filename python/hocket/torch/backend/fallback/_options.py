@@ -5,19 +5,18 @@ from __future__ import annotations
 
 import ctypes
 import functools
-import struct
-import zlib
+from array import array
 from collections.abc import Sequence
 from typing import Any
 
 import torch
 
-from ...._library import ORIGIN_SHIFT, Options
-from ._layouts import TOOL_OPTIONS, Layout, ToolOptions
+from ...._handle import Handle
+from ...._library import Options
+from ._layouts import TOOL_OPTIONS, Layout, ToolOptions, address_of
 from ._predecessors import Gate
 
 Plan = tuple[list[list[int]], int]  # the tensors of each collective, and a tag for their sizes
-_MAX_PACKED_LOCAL_BYTES, _MAX_PACKED_REMOTE_BYTES = 16 << 10, 4 << 20
 _AS_BYTES = ["bool", *sorted(name for name in vars(torch) if name.startswith("float8_"))]
 _TYPE_TAGS = {getattr(torch, name): i << 9 for i, name in enumerate(_AS_BYTES, 1)}
 
@@ -60,15 +59,17 @@ def amended(
     return copy
 
 
-def plan_packing(wholes: Sequence[torch.Tensor], copies: int, spans_hosts: bool) -> Plan:
-    """See Operation::plan_packing."""
-    most = (_MAX_PACKED_REMOTE_BYTES if spans_hosts else _MAX_PACKED_LOCAL_BYTES) // copies
-    lengths = tuple(t.nbytes for t in wholes)
-    calls: dict[object, list[int]] = {}
-    for i, t in enumerate(wholes):
-        calls.setdefault(t.dtype if 0 < lengths[i] <= most else i, []).append(i)
-    digest = zlib.crc32(struct.pack(f"<{len(lengths)}Q", *lengths))
-    return list(calls.values()), digest % (1 << ORIGIN_SHIFT) if len(calls) < len(wholes) else 0
+def plan_packing(handle: Handle, wholes: Sequence[torch.Tensor], copies: int, sums: bool) -> Plan:
+    """See hk_tool_plan_packing."""
+    routes = handle.routes()
+    words = array("L", [word for t in wholes for word in (t.nbytes, id(t.dtype), 0)])
+    tag = handle.lib.hold.hk_tool_plan_packing(
+        address_of(words), len(wholes), copies, ctypes.addressof(routes), handle.ranks, sums
+    )
+    calls: dict[int, list[int]] = {}
+    for i, call in enumerate(words[2::3]):
+        calls.setdefault(call, []).append(i)
+    return list(calls.values()), tag
 
 
 def tag_of_types(tensors: Sequence[torch.Tensor], ignores_empty: bool) -> int:

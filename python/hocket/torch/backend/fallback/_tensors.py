@@ -25,7 +25,6 @@ from ._layouts import Layout, permutation, staging
 
 Post = Callable[[], None]
 Transfer = tuple[int, int, Any, "Post | None"]  # send, recv, what keeps them alive, what follows
-_MIN_SCATTERED_BLOCK_BYTES = 4 << 10  # as in buffers.cpp
 
 
 def _torchs(name: str) -> str:
@@ -180,7 +179,7 @@ def without_aliases(
     for t in outputs if inputs is outputs else (*outputs, *inputs):
         check(t, what)
     targets, pairs = list(outputs), []
-    for i in sorted(find_aliases(outputs, inputs)):
+    for i in find_aliases(outputs, inputs):
         t = outputs[i]
         writable(t, what)
         report([t], is_write=True, is_staged=True)
@@ -375,7 +374,7 @@ def interleaved_target(wholes: Sequence[Tensor], blocks: int, what: str) -> tupl
 def _can_scatter(blocks: Sequence[Tensor]) -> bool:
     return (
         len(blocks) > 1
-        and sum(t.nbytes for t in blocks) >= len(blocks) * _MIN_SCATTERED_BLOCK_BYTES
+        and library().hold.hk_tool_should_scatter(len(blocks), sum(t.nbytes for t in blocks))
         and all(map(_in_order, filled := _filled(blocks)))
         and not _adjacent(filled)
     )

@@ -18,8 +18,6 @@
 namespace hocket {
 namespace {
 
-// Copying smaller blocks costs less than a plan for their addresses.
-constexpr size_t min_scattered_block_bytes = 4 << 10;
 // From this size, torch's threads copy faster than one of ours.
 constexpr size_t min_parallel_copy_bytes = 1 << 20;
 
@@ -149,17 +147,13 @@ at::Tensor stable_view(const at::Tensor &tensor)
     return view;
 }
 
-struct Extent {
-    uintptr_t begin, end;
-    size_t index; // among the outputs, followed by the inputs
-};
-
-// Returns them by address. Asking for a mutable pointer makes a copy-on-write storage private,
-// which may move it, so the outputs come first.
-std::vector<Extent> sorted_extents(at::TensorList outputs, at::TensorList inputs)
+// Asking for a mutable pointer makes a copy-on-write storage private, which may move it, so the
+// outputs come first.
+std::vector<hk_tool_extent> extents_of(at::TensorList outputs, at::TensorList inputs,
+                                       const at::Tensor *ignored = nullptr)
 {
     const size_t count = outputs.size() + (inputs.data() == outputs.data() ? 0 : inputs.size());
-    std::vector<Extent> extents;
+    std::vector<hk_tool_extent> extents;
     extents.reserve(count);
     for (size_t i = 0; i < count; i++) {
         const bool is_output = i < outputs.size();
@@ -167,29 +161,9 @@ std::vector<Extent> sorted_extents(at::TensorList outputs, at::TensorList inputs
         if (!tensor.numel() || is_wrapper(tensor)) continue;
         const auto begin = reinterpret_cast<uintptr_t>(is_output ? tensor.mutable_data_ptr()
                                                                  : tensor.const_data_ptr());
-        extents.push_back({begin, begin + extent_bytes(tensor), i});
+        if (&tensor != ignored) extents.push_back({begin, begin + extent_bytes(tensor), i});
     }
-    std::sort(extents.begin(), extents.end(),
-              [](const Extent &a, const Extent &b) { return a.begin < b.begin; });
     return extents;
-}
-
-// Returns for each output whether a chain of overlapping extents links it to another input than its
-// own, or to such an input's output. A false positive, as for interleaved views, only costs a copy.
-std::vector<bool> find_aliases(at::TensorList outputs, at::TensorList inputs)
-{
-    const std::vector<Extent> extents = sorted_extents(outputs, inputs);
-    std::vector<bool> is_aliased(outputs.size() + inputs.size());
-    for (auto first = extents.begin(), next = first; first != extents.end(); first = next) {
-        bool is_shared = false;
-        for (uintptr_t end = first->end; ++next != extents.end() && next->begin < end;) {
-            end = std::max(end, next->end);
-            is_shared |= next->index % inputs.size() != first->index % inputs.size();
-        }
-        for (; is_shared && first != next; ++first)
-            is_aliased[first->index] = true;
-    }
-    return is_aliased;
 }
 
 [[noreturn]] void refuse_device(const Caller &caller, c10::Device device)
@@ -262,22 +236,15 @@ bool can_scatter(at::TensorList blocks)
     const auto is_usable = [](const at::Tensor &block) {
         return block.is_cpu() && (!block.numel() || is_plain(block));
     };
-    return blocks.size() > 1 && total_bytes(blocks) >= blocks.size() * min_scattered_block_bytes &&
+    return blocks.size() > 1 && hk_tool_should_scatter(blocks.size(), total_bytes(blocks)) &&
            std::ranges::all_of(blocks, is_usable) && !are_adjacent(blocks);
 }
 
 bool are_separate(at::TensorList outputs, at::TensorList inputs, const at::Tensor *ignored)
 {
     if (outputs.data() == inputs.data()) return false;
-    uintptr_t written_end = 0, used_end = 0;
-    for (const auto &[begin, end, i] : sorted_extents(outputs, inputs)) {
-        const bool is_output = i < outputs.size();
-        if ((is_output ? &outputs[i] : &inputs[i - outputs.size()]) == ignored) continue;
-        if (begin < (is_output ? used_end : written_end)) return false;
-        used_end = std::max(used_end, end);
-        if (is_output) written_end = end;
-    }
-    return true;
+    std::vector<hk_tool_extent> extents = extents_of(outputs, inputs, ignored);
+    return hk_tool_are_separate(extents.data(), extents.size(), outputs.size());
 }
 
 // A lazy clone has the address of its original, but another storage, until either is written.
@@ -534,11 +501,13 @@ const void *Buffers::without_overlap(at::TensorList tensors, const void *recv, s
 std::vector<at::Tensor> Buffers::without_aliases(const Caller &caller, at::TensorList outputs,
                                                  at::TensorList inputs, int chunks)
 {
-    const std::vector<bool> is_aliased = find_aliases(outputs, inputs);
+    // A false positive, as for interleaved views, only costs a copy.
+    std::vector<hk_tool_extent> found = extents_of(outputs, inputs);
+    found.resize(hk_tool_find_aliases(found.data(), found.size(), outputs.size(), inputs.size()));
+    std::ranges::sort(found, {}, &hk_tool_extent::index);
     std::vector<at::Tensor> targets = outputs.vec();
     for (int k = 0; k < chunks; k++) {
-        for (size_t i = 0; i < outputs.size(); i++) {
-            if (!is_aliased[i]) continue;
+        for (const auto &[begin, end, i] : found) {
             const at::Tensor &output = outputs[i];
             if (k == 0) {
                 check_writable(caller, output);

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <ATen/core/Tensor.h>
+#include <hocket/unstable/layouts.h>
 
 #include <algorithm>
 #include <bit>
@@ -39,8 +40,8 @@ class MemoryAccess {
         if (tensor.is_non_overlapping_and_dense()) return;
         for (int64_t d = 0; d < tensor.dim(); d++)
             if (tensor.stride(d))
-                dimensions_.emplace_back(tensor.stride(d) * tensor.element_size(),
-                                         tensor.size(d) - 1);
+                axes_.push_back({tensor.stride(d) * tensor.itemsize(),
+                                 static_cast<size_t>(tensor.size(d) - 1)});
     }
 
     Access kind() const { return access_; }
@@ -49,53 +50,29 @@ class MemoryAccess {
     // Returns whether this writes the very bytes of the other, and so follows all that it must.
     bool overwrites(const MemoryAccess &other) const
     {
+        const auto key = [](hk_tool_axis axis) { return std::pair(axis.stride_bytes, axis.last); };
         return is_write() && begin_ == other.begin_ && end_ == other.end_ &&
-               dimensions_ == other.dimensions_;
+               std::ranges::equal(axes_, other.axes_, {}, key, key);
     }
 
     // Returns whether the two must run in order, and the library cannot see that.
     bool conflicts_with(const MemoryAccess &other) const
     {
         return begin_ < other.end_ && other.begin_ < end_ && (is_write() || other.is_write()) &&
-               (is_staged() || other.is_staged()) && shares_byte_with(other);
+               (is_staged() || other.is_staged()) &&
+               hk_tool_share_byte(begin_, end_, axes_.data(), axes_.size(), other.begin_,
+                                  other.end_, other.axes_.data(), other.axes_.size());
     }
 
   private:
     friend class MemoryAccesses;
     friend class AccessIndex;
-    using Terms = std::map<int64_t, int64_t, std::greater<>>; // stride in bytes: highest index
 
     bool is_write() const { return access_ == Access::write || access_ == Access::staged_write; }
 
-    // Exact, because waiting for an interleaved view could deadlock. A common byte exists if steps
-    // up from this one's first byte and down from the other's last add up to their distance.
-    bool shares_byte_with(const MemoryAccess &other) const
-    {
-        const int64_t total = (end_ - begin_ - 1) + (other.end_ - other.begin_ - 1);
-        Terms terms{{1, total}};
-        for (const MemoryAccess *access : {this, &other}) {
-            for (const auto &[stride, last] : access->dimensions_) {
-                terms[stride] += last;
-                terms[1] -= stride * last;
-            }
-        }
-        return has_sum(terms.begin(), other.end_ - 1 - begin_, total);
-    }
-
-    // Returns whether multiples of the strides from `term` on give `sum`, which is in [0, most].
-    static bool has_sum(Terms::const_iterator term, int64_t sum, int64_t most)
-    {
-        const auto [stride, last] = *term;
-        if (stride == 1) return true;
-        const int64_t rest = most - stride * last;
-        for (int64_t i = std::min(last, sum / stride); i >= 0 && sum - i * stride <= rest; i--)
-            if (has_sum(std::next(term), sum - i * stride, rest)) return true;
-        return false;
-    }
-
     intptr_t begin_, end_;
     Access access_;
-    std::vector<std::pair<int64_t, int64_t>> dimensions_; // as in Terms; empty without gaps
+    std::vector<hk_tool_axis> axes_; // empty without gaps
 };
 
 // All accesses of one operation, which may have a tensor for each rank.

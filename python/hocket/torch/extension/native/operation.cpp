@@ -6,16 +6,8 @@
 #include "flight_recorder.hpp"
 #include "future_threads.hpp"
 
-#include <c10/util/hash.h>
-
-#include <map>
-
 namespace hocket {
 namespace {
-
-// Above these, two copies of a tensor cost more than a collective of its own. They must not depend
-// on a measurement, because packing changes the order of summation.
-constexpr size_t max_packed_local_bytes = 16 << 10, max_packed_remote_bytes = 4 << 20;
 
 // With more pending operations, an index finds those that use some memory.
 constexpr size_t max_scanned_works = 16;
@@ -24,16 +16,6 @@ c10::Device device_of_first(at::TensorList inputs, at::TensorList outputs)
 {
     const at::TensorList tensors = inputs.empty() ? outputs : inputs;
     return tensors.empty() || tensors[0].is_cpu() ? c10::Device(c10::kCPU) : tensors[0].device();
-}
-
-// Packed tensors of different sizes can have the same total, so the ranks also compare this hash.
-// It leaves the high bits of a tag to IssueOrder.
-int tag_of_sizes(at::TensorList tensors)
-{
-    uint64_t hash = 0;
-    for (const at::Tensor &tensor : tensors)
-        hash = c10::twang_mix64(hash + tensor.nbytes());
-    return static_cast<int>(hash >> (64 - HK_TOOL_ORIGIN_SHIFT));
 }
 
 // The library sees bool and all of torch's float8 types as u8, so the ranks also compare this.
@@ -117,24 +99,21 @@ void Operation::order(MemoryAccess access)
 std::vector<std::vector<size_t>> Operation::plan_packing(at::TensorList tensors, size_t copies,
                                                          bool sums)
 {
-    const hk_tool_routes &routes = communicator_->routes;
-    const bool spans_hosts = sums ? routes.sums_span_hosts
-                                  : routes.shared_ranks < static_cast<uint32_t>(backend_.getSize());
-    const size_t most = spans_hosts ? max_packed_remote_bytes : max_packed_local_bytes;
-    std::vector<std::vector<size_t>> calls;
-    std::map<at::ScalarType, size_t> call_of;
-    for (size_t i = 0; i < tensors.size(); i++) {
-        check_tensors(*this, tensors[i], tensors[i]);
-        const size_t bytes = copies * tensors[i].nbytes();
-        size_t call = calls.size();
-        if (device.is_cpu() && bytes && bytes <= most)
-            call = call_of.try_emplace(tensors[i].scalar_type(), call).first->second;
-        if (call == calls.size()) calls.emplace_back();
-        calls[call].push_back(i);
+    c10::SmallVector<hk_tool_packing, 16> plan;
+    plan.reserve(tensors.size());
+    for (const at::Tensor &tensor : tensors) {
+        check_tensors(*this, tensor, tensor);
+        const size_t bytes = device.is_cpu() ? tensor.nbytes() : 0; // so a GPU packs nothing
+        plan.push_back({bytes, static_cast<size_t>(tensor.scalar_type()), 0});
     }
-    if (calls.size() == tensors.size()) return calls;
-    sizes_tag_ = tag_of_sizes(tensors);
-    communicator_->has_packed = true;
+    sizes_tag_ = hk_tool_plan_packing(plan.data(), plan.size(), copies, &communicator_->routes,
+                                      backend_.getSize(), sums);
+    std::vector<std::vector<size_t>> calls;
+    for (size_t i = 0; i < plan.size(); i++) {
+        if (plan[i].call == calls.size()) calls.emplace_back();
+        calls[plan[i].call].push_back(i);
+    }
+    if (calls.size() < tensors.size()) communicator_->has_packed = true;
     return calls;
 }
 

@@ -44,9 +44,8 @@ class Operation : public Caller {
     ElementType own_count_type();
     // In Gloo's place, gives a call without data the same type on all ranks.
     void untype_if_empty(hk_call &) const;
-    // Divides the tensors of a coalesced call into collectives, and returns the indices for each.
-    // The small ones of a type share one. The whole vector of a tensor has `copies` times its size.
-    // Call it before taking any memory.
+    // Returns the indices of the tensors for each collective: see hk_tool_plan_packing. Call it
+    // before taking any memory.
     std::vector<std::vector<size_t>> plan_packing(at::TensorList, size_t copies = 1,
                                                   bool sums = false);
     // Describes a send or receive. Call it before taking any memory.
