@@ -3,45 +3,16 @@
 // hk_tool_options can describe. The others go through a staging buffer on the same device.
 #pragma once
 
-#include "error.hpp"
-#include "memory_access.hpp"
+#include "checks.hpp"
+#include "tensors.hpp"
 
-#include <ATen/core/Tensor.h>
 #include <c10/core/Event.h>
-#include <hocket/unstable/layouts.h>
 
 #include <functional>
 
 namespace hocket {
 
 class Operation;
-
-// Throws unless all are dense tensors with the element type of `like`, on the caller's device, and
-// in host or CUDA memory.
-void check_tensors(const Caller &, at::TensorList, const at::Tensor &like);
-// Throws for an expanded tensor, whose elements share memory.
-void check_writable(const Caller &, const at::Tensor &);
-size_t total_bytes(at::TensorList);
-
-// Returns whether a list with one block per rank is better used in place than staged.
-bool can_scatter(at::TensorList);
-// Returns whether no output shares memory with another tensor. It leaves out `ignored`.
-bool are_separate(at::TensorList outputs, at::TensorList inputs, const at::Tensor *ignored);
-// Returns whether both are contiguous, and have the same memory.
-bool are_same_block(const at::Tensor &, const at::Tensor &);
-
-// Hides the backend's own tensor operations from autograd, and from Python unless `with_python`.
-class InternalDispatch {
-  public:
-    explicit InternalDispatch(bool with_python = false)
-        : guard_(c10::autograd_dispatch_keyset_with_ADInplaceOrView |
-                 c10::autocast_dispatch_keyset |
-                 (with_python ? c10::DispatchKeySet() : c10::python_ks))
-    {}
-
-  private:
-    c10::impl::ExcludeDispatchKeyGuard guard_;
-};
 
 // Keeps storages, not tensors: the program may assign to `tensor.data` while data is in flight.
 // All tensors must have passed check_tensors. On a GPU, inputs are copied on the current stream,
