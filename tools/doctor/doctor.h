@@ -6,14 +6,13 @@
 #ifndef HOCKET_DOCTOR_H
 #define HOCKET_DOCTOR_H
 
+#include "comm/sites.h"
 #include "common/checklist.h"
 #include "common/tool.h"
 #include "os/network.h"
 
-#include "comm/sites.h"
-
-#include <hocket/unstable/routes.h>
 #include <hocket/unstable/flight_path.h>
+#include <hocket/unstable/routes.h>
 
 #include <sched.h>
 

@@ -4,11 +4,10 @@
 #include "devices.h"
 
 #include "bootstrap/launchers/launch.h"
+#include "comm/sites.h"
 #include "comm/tuned.h"
 #include "common/input.h"
 #include "common/rdma.h"
-
-#include "comm/sites.h"
 
 #include <errno.h>
 #include <stdio.h>
