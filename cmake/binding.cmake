@@ -6,7 +6,7 @@ execute_process(
 suffix = var('EXT_SUFFIX') if var('Py_GIL_DISABLED') else '.abi3.so'
 print(get_path('include'), get_path('platinclude'), suffix, sep=';', end='')"
   OUTPUT_VARIABLE python_include)
-list(POP_BACK python_include suffix)
+list(POP_BACK python_include python_suffix)
 find_file(HOCKET_PYTHON_HEADER Python.h PATHS ${python_include} NO_DEFAULT_PATH)
 if(NOT HOCKET_PYTHON_HEADER)
   if(SKBUILD)
@@ -18,7 +18,8 @@ endif()
 
 file(GLOB_RECURSE sources CONFIGURE_DEPENDS python/hocket/native/*.c python/hocket/jax/native/*.c)
 add_library(hocket_binding MODULE ${sources})
-set_target_properties(hocket_binding PROPERTIES PREFIX "" OUTPUT_NAME _binding SUFFIX ${suffix}
+set_target_properties(hocket_binding PROPERTIES PREFIX "" OUTPUT_NAME _binding
+                      SUFFIX ${python_suffix}
                       INSTALL_RPATH $ORIGIN BUILD_WITH_INSTALL_RPATH ON)
 target_include_directories(hocket_binding PRIVATE python/hocket/native src)
 target_include_directories(hocket_binding SYSTEM PRIVATE ${python_include})
