@@ -82,8 +82,9 @@ static void ranges(void **state)
 
 static bool parse_flag(const char *text, uint64_t *flag)
 {
+    if (!hki_is_on(text) && !hki_is_off(text)) return false;
     *flag = hki_is_on(text);
-    return *flag || hki_is_off(text);
+    return true;
 }
 
 static void switches(void **state)
