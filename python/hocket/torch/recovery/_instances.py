@@ -12,7 +12,8 @@ from typing import Any
 def find(is_wanted: Callable[[type], bool], known: object) -> list[Any]:
     """Returns the instances of the wanted classes. None is older than ``known``."""
     objects = gc.get_objects()
-    if gc.get_freeze_count() and id(known) not in map(id, objects):  # gc.freeze() hides them
+    # gc.freeze() hides objects. Counting them visits each one, so that comes last.
+    if id(known) not in map(id, objects) and gc.get_freeze_count():
         gc.unfreeze()
         objects = gc.get_objects()
         gc.freeze()
