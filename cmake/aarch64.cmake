@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-# The toolchain of `make aarch64`: Debian's cross compiler, and qemu, by which CTest runs the tests.
+# The toolchain of the suite aarch64: Debian's cross compiler, and qemu, which runs the tests.
 # tests/packaging/aarch64 sets ARM64, a folder with Debian's cmocka and C library for this CPU.
 set(CMAKE_SYSTEM_NAME Linux)
 set(CMAKE_SYSTEM_PROCESSOR aarch64)

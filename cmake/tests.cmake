@@ -145,7 +145,7 @@ target_link_libraries(rates_test PRIVATE fuzzed_tools)
 target_link_libraries(doctor_security_test PRIVATE fuzzed_tools)
 target_link_libraries(doctor_verdicts_test PRIVATE fuzzed_tools)
 
-# What `make tsan` builds. A name in THREAD_TESTS without a test is an error here.
+# What `make suite NAME=tsan` builds. A name in THREAD_TESTS without a test is an error here.
 add_custom_target(thread_tests)
 add_dependencies(thread_tests hocket_command ${THREAD_TESTS})
 
@@ -285,7 +285,7 @@ hocket_script_test(diagnosis/run_stats_summary ${PROJECT_BINARY_DIR}/bin)
 # Each test_NAME.py of these folders is the test run_NAME.
 file(GLOB PYTEST_FILES CONFIGURE_DEPENDS tests/deployment/test_*.py tests/diagnosis/test_*.py
      tests/combinations/test_*.py tests/topo/test_*.py tests/recovery/test_spot_hosts.py)
-list(FILTER PYTEST_FILES EXCLUDE REGEX "/test_monitor.py$") # `make side-effects` runs it
+list(FILTER PYTEST_FILES EXCLUDE REGEX "/test_monitor.py$") # `make suite NAME=side-effects` runs it
 # The files that import PyTorch share a few processes, see below.
 set(imports_torch
     "/test_(torch[^/]*|advice_safety|job_identity|liveness|ray|trace_ddp|trace_steps)\\.py$")
@@ -299,7 +299,7 @@ foreach(f ${PYTEST_FILES})
   endif()
   hocket_pytest_tiers(${name} FILES ${f} SHARDS 1 LABEL ${label})
 endforeach()
-# `make ladder` works, and its rungs agree.
+# `make bench NAME=ladder` works, and its rungs agree.
 add_test(NAME ladder
          COMMAND ${PROJECT_SOURCE_DIR}/bench/training/ladder --quick --build ${PROJECT_BINARY_DIR})
 # `make bench` works, and shared memory and TCP give it the same checksums.
@@ -318,13 +318,14 @@ if(NOT HOCKET_SANITIZE)
   hocket_script_test(packaging/run_make ${PROJECT_BINARY_DIR} CONFIGURATIONS full)
   hocket_pytest(run_install tests/packaging/test_install.py CONFIGURATIONS full)
   hocket_pytest(run_conda tests/packaging/test_conda.py CONFIGURATIONS full)
-  hocket_pytest_tiers(run_ci FILES tests/packaging/test_ci.py SHARDS 1)
+  hocket_pytest_tiers(run_ci SHARDS 1
+                      FILES tests/packaging/test_ci.py tests/packaging/test_suite.py)
 endif()
 
 # The tests of the Python package. Those of PyTorch run in a few shards, since each must import it.
 file(GLOB python_files CONFIGURE_DEPENDS tests/python/test_*.py)
 list(FILTER python_files EXCLUDE REGEX "/test_torch_gpu[^/]*$") # `make gpu-check` runs them
-list(FILTER python_files EXCLUDE REGEX "_side_effects.py$") # `make side-effects` runs it
+list(FILTER python_files EXCLUDE REGEX "_side_effects.py$") # `make suite NAME=side-effects` runs it
 list(PREPEND torch_files ${python_files})
 list(FILTER torch_files INCLUDE REGEX ${imports_torch})
 list(REMOVE_ITEM python_files ${torch_files})

@@ -41,7 +41,7 @@ if(HOCKET_COMMAND)
   target_link_libraries(hocket_command PRIVATE hocket_static)
 endif()
 
-# The examples, but the one that needs MPI, and the program of `make ladder`.
+# The examples, but the one that needs MPI, and the program of `make bench NAME=ladder`.
 if(HOCKET_EXAMPLES)
   file(GLOB EXAMPLES CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/examples/*.c)
   list(FILTER EXAMPLES EXCLUDE REGEX "mpi_bootstrap")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs clang-tidy on the PyTorch extension. It needs torch's headers: use `make lint-extension`."""
+"""Runs clang-tidy on the PyTorch extension. It needs torch: `make suite NAME=lint-extension`."""
 
 import subprocess
 import sys

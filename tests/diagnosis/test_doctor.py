@@ -2,8 +2,8 @@
 """`hocket doctor` before a job: each check finds a planted fault, and healthy jobs have none.
 
 --rounds repeats each healthy job. Faults are real unless a case says that it uses a mock.
-doctor_verdicts_test.c has the verdicts on measured loads and rates, and `make verdicts` runs them
-live.
+doctor_verdicts_test.c has the verdicts on measured loads and rates, and
+`make bench NAME=verdicts` runs them live.
 """
 
 from __future__ import annotations

@@ -2,9 +2,9 @@
 """`hocket doctor DIR` finds a planted fault for each check, and none in healthy jobs.
 
 Verdicts depend on measured times, which other processes distort. So each such case runs on a
-recorded trace of training_rank.c. `make verdicts` passes --live, which runs only these cases, on
-new traces. With BLESS=1, a live case that passes replaces its recording. --rounds repeats each
-healthy job.
+recorded trace of training_rank.c. `make bench NAME=verdicts` passes --live, which runs only these
+cases, on new traces. With BLESS=1, a live case that passes replaces its recording. --rounds repeats
+each healthy job.
 """
 
 from __future__ import annotations

@@ -22,9 +22,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 README = ROOT / "README.md"
-# These need more than BUILD has: see make clusters, jax-check, gpu-check, rdma-check and torchft.
+# These need more than BUILD has: see the suites clusters, jax, gpu, rdma and torchft.
 TESTED_ELSEWHERE = {"kubernetes", "mpi", "ray", "slurm", "jax", "gpu", "rdma", "torchft"}
-TESTED_ELSEWHERE |= {"monitoring", "spot-hosts"}  # by the targets of those names
+TESTED_ELSEWHERE |= {"monitoring", "spot-hosts"}  # by the suites of those names
 NEEDS_OTHER_SOFTWARE = {"beside-nccl"}  # its last section says what has run
 
 

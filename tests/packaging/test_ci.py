@@ -104,9 +104,11 @@ def test_a_wrong_argument_runs_nothing(arguments):
 
 
 def test_each_stage_names_an_existing_target_or_file():
-    text = (ROOT / ".ci/CMakeLists.txt").read_text()
+    text = (ROOT / ".ci/CMakeLists.txt").read_text() + (ROOT / ".ci/run").read_text()
     rules = " ".join(re.findall(r"^([\w -]+):", (ROOT / "Makefile").read_text(), re.M)).split()
     assert set(re.findall(r"\bmake ([\w-]+)", text)) <= set(rules)
+    entries = re.findall(r"^\[(.*)\]$", (ROOT / "scripts/suites.ini").read_text(), re.M)
+    assert set(map(" ".join, re.findall(r"\bmake (\w+) NAME=([\w-]+)", text))) <= set(entries)
     assert all((ROOT / file).exists() for file in re.findall(r"(?<!/)tests/[\w/.]+", text))
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The sweep of `make sweep` runs, and detects a wrong result. It installs no peers here."""
+"""`make bench NAME=sweep` runs, and detects a wrong result. It installs no peers here."""
 
 import sys
 

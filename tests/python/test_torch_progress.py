@@ -13,7 +13,7 @@ from differential.progress.campaign import BACKENDS, Campaign
 from sample import FULL, sample
 
 PYTHON_ONLY = os.environ.get("HOCKET_TORCH_BACKEND") == "python"
-# `make torch-progress` runs each number of ranks on each layout.
+# `make suite NAME=torch-progress` runs each number of ranks on each layout.
 JOBS = {3: ("tcp-threads", "hosts"), 4: ("host", "tcp", "threads"), 5: ("sites", "detected-sites")}
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The options of `make recovery`."""
+"""The options of `make suite NAME=recovery`."""
 
 import random
 from pathlib import Path

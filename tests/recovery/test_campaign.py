@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Kills and partitions ranks of recovery_rank.c, and checks that the others continue correctly.
 
-make recovery ARGS="[--quick] [--seed N] [kills] [large] [stops] [partitions] [cycles]"
+make suite NAME=recovery ARGS="[--quick] [--seed N] [kills] [large] [stops] [partitions] [cycles]"
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@
  * on every CPU that runs one of them, so the writer needs only an ordinary store. A writer may read
  * `fences` only once per port, so a rank that clears it polls again 1 ms into each sleep.
  *
- * tests/models has these protocols for CPUs that reorder loads and stores: `make model`.
+ * tests/models has these protocols for CPUs that reorder loads and stores: `make suite NAME=model`.
  *
  * The engine's lock guards an area and its ports on this side, and is held in all calls. There is
  * no lock between processes: data from another rank may be in the middle of a change, or wrong.

@@ -87,4 +87,5 @@ class Campaign:
                     self.counts["failed"] += 1
                     option = "--late" if isinstance(case, LateRank) else "--programs 1 --seed"
                     replay = f"{option} {case.name} --layouts {layout} --backends {backend}"
-                    yield f'FAILED: make torch-progress ARGS="{replay}"\n{case}\n{difference}\n'
+                    command = f'make suite NAME=torch-progress ARGS="{replay}"'
+                    yield f"FAILED: {command}\n{case}\n{difference}\n"
