@@ -34,7 +34,7 @@ set(torch_2_14 "HOCKET_TORCH=2.14.1 make test-setup BUILD=build-torch-2.14 && \
     tests/run_python.sh build-torch-2.14 -k torch") # a CUDA build, which has 5 GB
 
 stage(release compat "${all} make compat")
-stage(release lint "${all} make lint")
+stage(release lint "${all} make lint && make suite NAME=linters")
 stage(release lint-extension "make suite NAME=lint-extension")
 stage(release readme "tests/packaging/readme.py build")
 stage(release packages "${all} make wheel")

@@ -21,9 +21,13 @@ KILL_CTEST = """p=$$; until grep -qx ctest /proc/$p/comm; do p=$(($(ps -o ppid= 
 kill -KILL $p; false"""
 
 
+def stub(name, commands):
+    Path(name).write_text(f"#!/bin/sh\n{commands}\n")
+    Path(name).chmod(0o755)
+
+
 def make_does(commands):
-    Path("make").write_text(f'#!/bin/sh\necho "$1 $HOCKET_TEST_SAMPLE" >> calls\n{commands}\n')
-    Path("make").chmod(0o755)
+    stub("make", f'echo "$1 $HOCKET_TEST_SAMPLE" >> calls$IDLE\n{commands}')
 
 
 @pytest.fixture(autouse=True)
@@ -34,12 +38,14 @@ def tree(tmp_path, monkeypatch):
         shutil.copy(source, name)
     Path(".ci/allowed-skips").write_text("# A comment\n\n^allowed: needs a GPU\n")
     make_does("")
+    stub("scripts/lint", "")
+    stub("chrt", 'shift 2; IDLE=.idle exec "$@"')  # at idle priority, other tests would starve it
     monkeypatch.setenv("PATH", f"{os.getcwd()}:{Path(sys.executable).parent}", prepend=":")
     monkeypatch.delenv("HOCKET_TEST_SAMPLE", raising=False)
 
 
 def run(*command):
-    """Returns whether it passed, the goals of make after the build, and their seeds."""
+    """Returns whether it passed, the foreground goals of make after the build, and their seeds."""
     Path("calls").write_text("")
     done = job.run(command)
     print(done.stdout)
@@ -66,11 +72,28 @@ def test_a_stage(name, command, passes):
 
 
 @pytest.mark.slow
-def test_ci_runs_the_same_stages_after_a_failure_and_with_any_seed():
+def test_ci_runs_the_same_stages_after_a_failure_and_with_any_seed(capsys):
     passed, goals, seeds = run(".ci/run")
     assert passed and "check" in goals and seeds == {"0"}
-    make_does('[ "$1" != check ]')
+    # A background stage runs beside `firewalls`, and ends before `demo`.
+    make_does("""case $1 in
+        lint) until grep -q firewalls calls; do sleep 0.1; done; sleep 1; touch linted; false ;;
+        demo) [ -e linted ] ;;
+        check) false ;;
+    esac""")
     assert run("env", "HOCKET_TEST_SAMPLE=7", ".ci/run") == (False, goals, seeds)
+    failed = re.findall(r"^(\S+) .* FAILED$", capsys.readouterr().out, re.M)
+    assert failed == ["lint", "check", "cpus"]
+    assert Path("calls.idle").read_text().count(" 0\n") == 8
+
+
+def test_a_failed_build_ends_the_background_stages():
+    make_does("""case $1 in
+        lint) exec flock lock sh -c 'touch started; sleep 600' ;;
+        test-setup) until [ -e started ]; do sleep 0.1; done; false ;;
+    esac""")
+    assert run(".ci/run") == (False, [], set())
+    assert job.run(["flock", "lock", "true"]).returncode == 0
 
 
 @pytest.mark.parametrize("script", [".ci/run", ".ci/release"])
