@@ -352,6 +352,7 @@ list(FILTER long INCLUDE REGEX
 set_tests_properties(${long} PROPERTIES COST 50)
 list(FILTER long INCLUDE REGEX "^run_python")
 set_tests_properties(${long} PROPERTIES COST 100)
+set_tests_properties(run_connectivity_slow PROPERTIES COST 75) # a minute, mostly of waiting
 
 # No test chooses by what was tuned on this machine.
 get_property(tests DIRECTORY PROPERTY TESTS)
