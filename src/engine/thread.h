@@ -5,6 +5,8 @@
 #ifndef HKI_ENGINE_THREAD_H
 #define HKI_ENGINE_THREAD_H
 
+#include "base/export.h"
+
 #include <pthread.h>
 #include <stdbool.h>
 #include <stddef.h>

@@ -99,8 +99,7 @@ typedef struct hki_file_facts {
 /* The first `most` bytes of a file, if it is a regular one: how many there are, or -errno. */
 HKI_EXPORT ssize_t hki_file_read(const char *path, void *bytes, size_t most, hki_file_facts *);
 /* Applies fscanf to the start of a file. Returns EOF if the file cannot be opened. */
-HKI_EXPORT int hki_file_scan(const char *path, const char *format, ...)
-    __attribute__((format(scanf, 2, 3)));
+HKI_EXPORT int hki_file_scan(const char *, const char *, ...) __attribute__((format(scanf, 2, 3)));
 
 /* ---- Shared memory files */
 /* A sealed memory file of that size (sparse); -errno if the kernel refuses. */

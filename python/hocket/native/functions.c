@@ -47,11 +47,15 @@ PyObject *hki_py_call_function(PyObject *self, PyObject *const *given, Py_ssize_
 
 PyObject *hki_py_functions(PyObject *module, PyObject *releases_gil)
 {
-    hki_py_function *tables[] = {hki_py_library_functions, hki_py_bootstrap_functions,
-                                 hki_py_flight_functions,  hki_py_creation_functions,
-                                 hki_py_monitor_functions, hki_py_xla_functions};
+    hki_py_function *tables[] = {hki_py_library_functions,
+                                 hki_py_bootstrap_functions,
+                                 hki_py_flight_functions,
+                                 hki_py_creation_functions,
+                                 hki_py_monitor_functions,
+                                 hki_py_xla_functions,
+                                 NULL};
     PyObject *list = PyList_New(0);
-    for (size_t i = 0; i < HKI_COUNT(tables); i++)
+    for (size_t i = 0; tables[i]; i++)
         for (hki_py_function *f = tables[i]; list && f->run; f++) {
             PyObject *self = PyLong_FromVoidPtr((char *)f + (releases_gil == Py_True));
             if (!self || !hki_py_append(list, PyCFunction_NewEx(&f->method, self, NULL)))
