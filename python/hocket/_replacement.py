@@ -67,7 +67,7 @@ class ReplacementDetector:
         self._state = bytearray(library().binding.REPLACEMENT_BYTES)
         n = len(sample)
         library().hold.hki_replacement_init(
-            self._state, resumed, marks, _doubles(start, n), _doubles(sample, n), n
+            self._state, bool(resumed), marks, _doubles(start, n), _doubles(sample, n), n
         )
 
     def end_step(self, sample: list[float], announced: bool = True) -> None:
