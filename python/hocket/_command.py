@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 import sys
 
-from ._library import find
+from ._library import packaged
 from ._values import getenv
 
 
@@ -19,7 +19,7 @@ def _conda_libcrypto() -> str | None:
 
 def main() -> None:
     """Becomes the command; returns only if it is not there, with exit code 127."""
-    path = find().parent.parent / "bin" / "hocket"
+    path = packaged().parent.parent / "bin" / "hocket"
     defaults = {"HOCKET_PYTHON": sys.executable, "HOCKET_LIBCRYPTO": _conda_libcrypto()}
     added = {name: value for name, value in defaults.items() if value and not getenv(name)}
     try:

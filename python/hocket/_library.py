@@ -110,11 +110,13 @@ class Library:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        ctypes.CDLL(path)  # the binding finds it by its soname
+        loaded = ctypes.CDLL(path)  # the binding finds it by its soname
         spec = PathFinder.find_spec(f"{__package__}._binding", _folders(path))
         if spec is None or ("t" in getattr(sys, "abiflags", "") and ".abi3." in spec.origin):
             raise ImportError("it has no binding for this Python, whose build needs Python.h")
         self.binding = importlib.util.module_from_spec(spec)
+        if _given() and ctypes.CDLL("libhocket.so.0")._handle != loaded._handle:
+            raise ImportError("it is another library, or the process has a libhocket.so already")
         self.free, self.hold = (
             SimpleNamespace(**{f.__name__: f for f in self.binding.functions(releases_gil)})
             for releases_gil in (True, False)
@@ -143,13 +145,17 @@ def unquote(text: str) -> str:
     return text[1:-1].strip() if len(text) > 1 and text[0] + text[-1] in ('""', "''") else text
 
 
+def _given() -> str:
+    given = os.environ.get("HOCKET_LIBRARY", "")
+    return given if os.path.exists(given) else unquote(given)
+
+
 def find() -> Path:
     """Where the library is: ``HOCKET_LIBRARY`` if set, else in the package. It need not exist."""
-    given = os.environ.get("HOCKET_LIBRARY", "")
-    if not os.path.exists(given):
-        given = unquote(given)
-    if given:
-        return Path(given)
+    return Path(_given() or packaged())
+
+
+def packaged() -> Path:
     paths = [Path(folder, "libhocket.so") for folder in _folders()]
     return next(filter(os.path.exists, paths), paths[0])
 
@@ -198,7 +204,7 @@ def _load() -> Library:
     except (OSError, ImportError) as e:
         remedy = (
             "HOCKET_LIBRARY points there: name one of this version, or unset it"
-            if unquote(os.environ.get("HOCKET_LIBRARY", ""))
+            if _given()
             else "reinstall hocket, or set HOCKET_LIBRARY"
         )
         raise _errors.SystemFailure(

@@ -86,7 +86,7 @@ def test_changes_select_their_suites(tree):
     subprocess.run(["git", "init", "-q"], check=True)
     commit()
     Path("src/a/README.md").touch()
-    assert make("affected") == (True, "# No suite is affected.\n")
+    assert make("affected") == (True, "# `make check` covers these changes.\n")
     Path("src/a/untracked.c").touch()
     assert make("affected") == (True, "make suite NAME=a ARGS=--quick\n")
     Path("src/a/untracked.c").unlink()

@@ -12,15 +12,16 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+import hocket
 from hocket._library import library
 
 PROGRAM = "import hocket; print(hocket.init(0, 1).all_reduce(7))"
 
 
-def run_with(path):
-    variables = {**os.environ, "HOCKET_LIBRARY": str(path)}
+def run_with(path, program=PROGRAM, **variables):
+    variables = {**os.environ, "HOCKET_LIBRARY": str(path), **variables}
     return subprocess.run(
-        [sys.executable, "-c", PROGRAM], env=variables, capture_output=True, text=True, timeout=60
+        [sys.executable, "-c", program], env=variables, capture_output=True, text=True, timeout=60
     )
 
 
@@ -37,6 +38,21 @@ def test_the_binding_must_be_there_and_from_the_same_sources(tmp_path):
     assert run_with(copy).stdout == "7\n"
     copy.write_bytes(re.sub(rb"(?<=HOCKET_PRIVATE_)\w", b"x", copy.read_bytes()))
     assert re.search("HOCKET_PRIVATE.* not found.*unset it", run_with(copy).stderr)
+
+
+def test_the_variable_is_never_ignored(tmp_path):
+    package = shutil.copytree(Path(hocket.__file__).parent, tmp_path / "hocket")
+    (package / "lib").mkdir()
+    shutil.copy(library().binding.__file__, package / "lib")
+    own = shutil.copy(library().path, package / "lib/libhocket.so.0")
+    loaded_first = {"LD_PRELOAD": str(own)}
+    for path, variables in ("libm.so.6", {}), (library().path, loaded_first):
+        done = run_with(path, PYTHONPATH=str(tmp_path), **variables)
+        assert "it is another library, or the process has a libhocket.so" in done.stderr
+    (package / "bin").mkdir()
+    (package / "bin/hocket").symlink_to(shutil.which("echo"))
+    command = "import sys, hocket._command as c; sys.argv[1:] = ['ran']; c.main()"
+    assert run_with(library().path, command, PYTHONPATH=str(tmp_path)).stdout == "ran\n"
 
 
 @pytest.mark.parametrize("face", ["hold", "free"])
