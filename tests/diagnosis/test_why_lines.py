@@ -173,7 +173,8 @@ signal.signal(signal.SIGUSR1, lambda *_: {{}}["label"])
 try:
     comm.barrier()
     print(flush=True)
-    time.sleep(99)
+    while True:  # a signal that arrives just before a sleep is handled only after it
+        time.sleep(0.5)
 finally:
     {clean_up}
 """
