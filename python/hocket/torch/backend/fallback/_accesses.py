@@ -21,7 +21,7 @@ from .... import _threads
 from ...._handle import Handle
 from ...._library import WAIT_EXPIRED, library
 from ...._request import SLICE_US, Request
-from ._layouts import Layout, address_of
+from ._layouts import Layout
 
 # The addresses where a tensor begins and ends. Unless it is contiguous, also the stride in bytes
 # and the highest index of each dimension. Plain tuples are much faster to create than named ones.
@@ -43,7 +43,7 @@ def extent_of(t: Tensor) -> Extent:
 
 def _share_byte(a: Extent, b: Extent) -> bool:
     a_axes, b_axes = array("L", itertools.chain(*a[2])), array("L", itertools.chain(*b[2]))
-    views = *a[:2], address_of(a_axes), len(a[2]), *b[:2], address_of(b_axes), len(b[2])
+    views = *a[:2], a_axes, len(a[2]), *b[:2], b_axes, len(b[2])
     return bool(library().hold.hk_tool_share_byte(*views))
 
 
@@ -240,11 +240,11 @@ def _extents(tensors: Sequence[Tensor]) -> array[int]:
 def are_separate(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> bool:
     """Returns whether no output shares memory with another tensor."""
     words, hold = _extents([*outputs, *inputs]), library().hold
-    return bool(hold.hk_tool_are_separate(address_of(words), len(words) // 3, len(outputs)))
+    return bool(hold.hk_tool_are_separate(words, len(words) // 3, len(outputs)))
 
 
 def find_aliases(outputs: Sequence[Tensor], inputs: Sequence[Tensor]) -> list[int]:
     """Returns the indices of the outputs that hk_tool_find_aliases finds, in order."""
     words, hold = _extents(outputs if inputs is outputs else [*outputs, *inputs]), library().hold
-    found = hold.hk_tool_find_aliases(address_of(words), len(words) // 3, len(outputs), len(inputs))
+    found = hold.hk_tool_find_aliases(words, len(words) // 3, len(outputs), len(inputs))
     return sorted(words[2 : 3 * found : 3])

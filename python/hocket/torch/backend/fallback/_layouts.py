@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import ctypes
 import functools
-from array import array
 from typing import Any, NamedTuple
 
 import torch
@@ -41,10 +40,6 @@ class ToolOptions(Options):
     """hk_tool_options."""
 
     _fields_ = [(name, ctypes.c_void_p) for name in Layout._fields]
-
-
-def address_of(words: array[int]) -> int:
-    return words.buffer_info()[0]
 
 
 @functools.lru_cache(1024)

@@ -13,7 +13,7 @@ import torch
 
 from ...._handle import Handle
 from ...._library import Options
-from ._layouts import TOOL_OPTIONS, Layout, ToolOptions, address_of
+from ._layouts import TOOL_OPTIONS, Layout, ToolOptions
 from ._predecessors import Gate
 
 Plan = tuple[list[list[int]], int]  # the tensors of each collective, and a tag for their sizes
@@ -61,10 +61,9 @@ def amended(
 
 def plan_packing(handle: Handle, wholes: Sequence[torch.Tensor], copies: int, sums: bool) -> Plan:
     """See hk_tool_plan_packing."""
-    routes = handle.routes()
     words = array("L", [word for t in wholes for word in (t.nbytes, id(t.dtype), 0)])
     tag = handle.lib.hold.hk_tool_plan_packing(
-        address_of(words), len(wholes), copies, ctypes.addressof(routes), handle.ranks, sums
+        words, len(wholes), copies, handle.routes(), handle.ranks, sums
     )
     calls: dict[int, list[int]] = {}
     for i, call in enumerate(words[2::3]):
